@@ -20,10 +20,11 @@ class FakeAgent:
 
     def __init__(self, **answers: list[object]) -> None:
         self.answers = answers
+        self.patient = self
         self.asked: list[tuple[str, ...]] = []
 
     def __getattr__(self, verb: str) -> Any:
-        async def call(*words: str) -> object:
+        async def call(*words: str, **_options: object) -> object:
             self.asked.append((verb, *words))
             left = self.answers.get(verb, [None])
             answer = left.pop(0) if len(left) > 1 else left[0]

@@ -92,20 +92,15 @@ class _Backend(Backend):
         return SimBackend(next(iter(self.worlds.values())), self.images()).image(ref)
 
 
-class _Driver:
+class _Driver(SimDriver):
     """Sends each call to the world of its node."""
 
     def __init__(self, backend: _Backend) -> None:
-        self._backend = backend
+        super().__init__(None, backend.interceptor)
+        self._worlds = backend.worlds
 
-    def __getattr__(self, call: str):
-        worlds = self._backend.worlds
-
-        def send(first, *args, **kwargs):
-            world = worlds[first.cluster_id] if isinstance(first, Node) else next(iter(worlds.values()))
-            return getattr(SimDriver(world, self._backend.interceptor), call)(first, *args, **kwargs)
-
-        return send
+    def _world_of(self, node: Node) -> World:
+        return self._worlds[node.cluster_id]
 
 
 class RunningServer:

@@ -8,13 +8,11 @@ import shutil
 import subprocess
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from pathlib import Path
 
 import pytest
 
 from shardlift.errors import DriverError, ShardliftError
 from shardlift.home import prepare_home
-from shardlift.hosts.config_files import Link, read_archive, write_archive
 from tests.attacks import SECRET, TRAPS, Outside, locked, outside, plant, release
 from tests.driver_fakes import FakeHost, open_home
 
@@ -137,11 +135,15 @@ async def test_a_configuration_without_end_is_an_error_with_a_remedy() -> None:
         assert "move all other files out of it" in await done(host, "backup")
 
 
-def test_a_file_behind_a_link_is_never_restored(tmp_path: Path) -> None:
-    """A link can replace a folder during the backup. Root would then write through the link."""
-    write_archive(tmp_path / "config.tar", {"certs": Link("/etc"), "certs/passwd": b"root::0:0::/:/bin/sh\n"})
-    with pytest.raises(DriverError, match="'certs/passwd' behind a link"):
-        read_archive(tmp_path / "config.tar")
+async def test_no_file_is_written_behind_a_link() -> None:
+    """A link can replace a folder after the backup. Root would then write through the link."""
+    async with attacked() as (host, out, uid):
+        await host.driver.backup(host.node, key=KEY)
+        plant(host.root, "config/certs", "link to a folder", out, uid)
+        before = out.state()
+        with pytest.raises(DriverError, match=r"cannot replace .*certs/file"):
+            await host.driver.agent(host.node).write(KEY, str(host.root), "certs/file", b"root::0:0::/:/bin/sh\n")
+        assert out.state() == before
 
 
 def test_folders_are_removed_without_following_links() -> None:

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from shardlift.errors import BusyError, DriverError, UsageError
+from shardlift.hosts.protocol import Owner
 from shardlift.model import Cluster, ClusterStatus, InstanceType, Simulation
 from shardlift.server.backends import open_backend
 from shardlift.service.clusters import ClusterMaker
@@ -47,6 +48,7 @@ def request(project_id: str, **changes: Any) -> CreateCluster:
     return CreateCluster(project_id, "books", **asked | changes)
 
 
+@Owner.register
 class Deadly:
     """A backend or driver that forwards every call until the fatal one, and then dies by SIGKILL."""
 

@@ -21,6 +21,7 @@ import pytest
 from shardlift.errors import DriverError, UsageError
 from shardlift.hosts.addresses import allocate
 from shardlift.hosts.local import LocalDriver
+from shardlift.hosts.this_machine import ThisMachine
 from tests.driver_fakes import BY_HAND, FAILS, PARENT, RUNS, STUBBORN, FakeHost, make_node, open_home
 from tests.forked import exit_code, fork
 
@@ -141,18 +142,16 @@ async def test_an_engine_that_ignores_sigterm_gets_sigkill_after_the_time_limit(
         assert "kill" in effects(host)
 
 
-async def test_a_call_that_is_cancelled_ends_with_its_effect() -> None:
+async def test_a_call_that_is_cancelled_ends_with_its_effect(tmp_path: Path) -> None:
     """Its caller releases the cluster lease next. After that, nothing may happen on the host."""
-    async with host_with(STUBBORN) as host:
-        await host.driver.start(host.node)
-        await console_has(host, "ready")
-        stopping = asyncio.create_task(host.driver.stop(host.node, timeout_s=1))
-        while "stop" not in effects(host):  # noqa: ASYNC110  (a thread of the driver writes it)
-            await asyncio.sleep(0.01)
-        stopping.cancel()
-        with pytest.raises(asyncio.CancelledError):
-            await stopping
-        assert "kill" in effects(host)
+    words = ["sh", "-c", 'cd "$0" && touch begun && sleep 0.5 && touch done', str(tmp_path)]
+    call = asyncio.create_task(ThisMachine().run(words, timeout_s=60))
+    while not (tmp_path / "begun").exists():  # noqa: ASYNC110  (another process writes it)
+        await asyncio.sleep(0.01)
+    call.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await call
+    assert (tmp_path / "done").exists()
 
 
 async def test_sigterm_is_sent_once_even_when_the_stopping_is_repeated() -> None:
@@ -220,7 +219,7 @@ async def test_an_engine_that_a_person_has_started_is_found_left_alone_and_ended
         try:
             seen = await host.driver.process(host.node)
             assert seen is not None
-            assert (seen.pid, seen.started_at_s) == (engine.pid, psutil.Process(engine.pid).create_time())
+            assert (seen.pid, seen.started_at_s) == (engine.pid, round(psutil.Process(engine.pid).create_time(), 2))
             assert await host.driver.start(host.node) == seen, "it runs, so no second one is started"
             with pytest.raises(DriverError, match="still runs"):
                 await host.driver.switch(host.node, host.target, key="t1", fresh_data=True)

@@ -15,7 +15,8 @@ from typing import Any
 import pytest
 
 from shardlift.errors import DriverError
-from tests.driver_fakes import FakeHost, open_home
+from shardlift.model import EngineKind
+from tests.driver_fakes import FakeHost, make_archive, make_image, open_home
 from tests.engine.plugin import install
 from tests.forked import exit_code, fork
 
@@ -108,17 +109,17 @@ async def test_nodes_share_a_folder_for_snapshots(host: FakeHost) -> None:
     assert not host.root.parent.exists()
 
 
-async def test_a_backup_is_made_once_per_key_and_a_damaged_one_is_refused(host: FakeHost) -> None:
+async def test_a_backup_is_made_once_per_key_and_a_damaged_one_is_never_used(host: FakeHost) -> None:
     await host.create()
     first = await host.driver.backup(host.node, key=KEY)
     assert await host.driver.backup(host.node, key=KEY) == first
     assert (host.root / "host.log").read_text().count('"backup"') == 1
     (host.root / "config" / "later.txt").write_text("x")
     assert (await host.driver.backup(host.node, key="task-2")).digest != first.digest
-    archive = host.root / "backups" / KEY / "config.tar"
+    archive = host.root / "backups" / KEY / "node" / "config.tar"
     archive.write_bytes(archive.read_bytes().replace(b"Dfor.version", b"Dxxx.version"))
-    with pytest.raises(DriverError, match="damaged"):
-        await host.driver.restore(host.node, host.target, key=KEY)
+    await host.driver.restore(host.node, host.target, key=KEY)
+    assert b"Dxxx" not in archive.read_bytes() + (host.root / "config" / "jvm.options").read_bytes()
     assert (host.root / "config" / "later.txt").exists()
 
 
@@ -130,7 +131,7 @@ async def test_restore_keeps_changes_that_people_made_after_the_backup(host: Fak
     await host.driver.switch(host.node, host.target, key=KEY, fresh_data=False)
     await edit(host)
     second = await host.driver.backup(host.node, key=KEY)
-    assert (first.files, second.files) == (
+    assert (first.files[1:], second.files[1:]) == (  # after our own marker
         ("jvm.options", "log4j2.properties", "opensearch.yml"),
         ("jvm.options", "jvm.options.d/own.options", "log4j2.properties", "opensearch.keystore", "opensearch.yml"),
     )
@@ -147,7 +148,7 @@ async def test_restore_keeps_changes_that_people_made_after_the_backup(host: Fak
     )
     assert (await host.driver.restore(host.node, host.target, key=KEY)).already
     assert "node.attr.rank: 1" in (host.root / "config" / "opensearch.yml").read_text()
-    assert len(list((host.root / "backups" / KEY).glob("*.tar"))) == 1
+    assert len(list((host.root / "backups" / KEY).rglob("*.tar"))) == 1
 
 
 async def test_a_configuration_without_settings_does_not_replace_the_backup(host: FakeHost) -> None:
@@ -202,7 +203,7 @@ async def test_settings_behind_a_link_are_refused_before_the_node_stops(host: Fa
     yml = host.root / "config" / "opensearch.yml"
     yml.rename(host.home / "elsewhere.yml")
     yml.symlink_to(host.home / "elsewhere.yml")
-    with pytest.raises(DriverError, match=r"opensearch\.yml is a link to .*elsewhere\.yml") as raised:
+    with pytest.raises(DriverError, match=r"opensearch\.yml is a link") as raised:
         await host.driver.backup(host.node, key=KEY)
     assert "replace the link by a copy of the file" in str(raised.value.remedy)
 
@@ -294,6 +295,43 @@ async def test_a_hand_over_continues_after_a_crash(host: FakeHost, done: str) ->
     assert list((folder / "data").iterdir()) == []
 
 
+@pytest.mark.parametrize("point", ["backed up", "between the renames", "restored"])
+async def test_the_upgrade_of_an_earlier_release_continues(host: FakeHost, point: str) -> None:
+    """That release kept another kind of backup, and exchanged the whole configuration folder by two renames."""
+    await host.create()
+    await edit(host)
+    config, backup = host.root / "config", host.root / "backups" / KEY
+    await host.driver.switch(host.node, host.target, key=KEY, fresh_data=False)
+    backup.mkdir(parents=True)
+    (backup / "backup.json").write_text('{"image": "img-a"}')
+    if point != "backed up":
+        shutil.copytree(config, host.root / f"config.{KEY}.old")
+        (config / "jvm.options").write_text("-Dfor.version=3.4.0\n-Dmine=1\n")
+        (config / ".shardlift.json").write_text(f'{{"image": "img-b", "key": "{KEY}", "translated": [], "kept": []}}')
+    if point == "between the renames":
+        config.rename(host.root / f"config.{KEY}.new")
+    assert (await host.driver.restore(host.node, host.target, key=KEY)).already == (point != "backed up")
+    assert {"-Dfor.version=3.4.0", "-Dmine=1"} <= {*(config / "jvm.options").read_text().splitlines()}
+    assert not list(host.root.glob("config.*"))
+
+
+async def test_another_engine_gets_the_settings_and_nothing_that_only_the_old_one_reads(host: FakeHost) -> None:
+    elastic, extra = EngineKind.ELASTICSEARCH, {"config/roles/only.yml": "of Elasticsearch"}
+    archive = make_archive(host.home / "e.zip", "7.10.2", engine=elastic, extra=extra)
+    host.source = make_image(archive, "img-e", "7.10.2", elastic)
+    await host.driver.prepare(host.source)
+    await host.create()
+    config = host.root / "config"
+    (config / "elasticsearch.keystore").touch()
+    (config / "elasticsearch.keystore").chmod(0o644)
+    await host.driver.backup(host.node, key=KEY)
+    restored = await host.driver.restore(host.node, host.target, key=KEY)
+    left = {path.name for path in config.rglob("[a-z]*") if path.is_file()}
+    assert left == {"jvm.options", "log4j2.properties", "new.conf", "opensearch.yml"}
+    assert 'node.name: "n1"' in (config / "opensearch.yml").read_text()
+    assert ["keystore" in note for note in restored.translated] == [True, False]
+
+
 async def _create(host: FakeHost) -> None:
     await host.create()
 
@@ -327,7 +365,7 @@ CHANGES = ("os.rename", "os.mkdir", "os.remove", "os.rmdir", "os.symlink", "os.c
 def _die_at(point: int, step: Step, host: FakeHost) -> bool:
     """Do the step in a process that dies, as by kill -9, before its `point`-th change of the disk.
 
-    Returns whether it died.
+    A call of the agent is one change, because it goes on without us. Returns whether it died.
     """
 
     async def work() -> None:
@@ -336,7 +374,7 @@ def _die_at(point: int, step: Step, host: FakeHost) -> bool:
         def count_down(event: str, arguments: tuple[Any, ...]) -> None:
             nonlocal count
             writes = event == "open" and isinstance(arguments[1], str) and set(arguments[1]) & set("wax+")
-            if event in CHANGES or writes:
+            if event in (*CHANGES, "subprocess.Popen") or writes:
                 count += 1
                 if count == point:
                     os._exit(42)

@@ -3,17 +3,17 @@
 import os
 import subprocess
 from collections.abc import Sequence
-from pathlib import Path
 
 import pytest
 
 from shardlift.errors import DriverError
 from shardlift.hosts import agent
-from shardlift.hosts.agent import AGENT, HostAgent, JobState, UnitProcess, UnitState
+from shardlift.hosts.agent import AGENT, HostAgent, JobState
+from shardlift.hosts.node_agent import UnitProcess, UnitState
 from shardlift.hosts.protocol import Completed
 from shardlift.model import PluginSeen
 
-PROGRAM = Path(agent.__file__).with_name("agent.sh")
+PROGRAM = agent.program().decode()
 UNIT, KEY, PACKAGE, VERSION, NAME = "opensearch.service", "task-1", "opensearch", "3.4.0", "opensearch.yml"
 VERBS = {
     "find": ["1"],
@@ -65,7 +65,7 @@ HOSTILE = [
 def run(*words: str) -> subprocess.CompletedProcess[str]:
     """Run the program on this machine, never as root: if it accepted a wrong argument, it could do harm."""
     nobody = {"user": 65534, "group": 65534, "extra_groups": []} if os.geteuid() == 0 else {}
-    text = PROGRAM.read_text("utf-8")
+    text = PROGRAM
     command = ["sh", "-s", "--", *words]
     return subprocess.run(
         command, input=text, capture_output=True, text=True, timeout=30, check=False, cwd="/", **nobody
@@ -197,11 +197,10 @@ async def test_an_installation_reports_its_version_or_its_failure():
 
 
 async def test_a_backup_lists_files_and_plugins():
-    text = "file\topensearch.yml\tabc\nplugin\textra\t2.19.4.0\textra\nplugin\tsecurity\t2.19.4.0\tpackaged\n"
+    text = "digest\tabc\nfile\topensearch.yml\nplugin\textra\t2.19.4.0\textra\nplugin\tsecurity\t2.19.4.0\tpackaged\n"
     saved = await HostAgent(installed_agent(backup=text)).backup(KEY, UNIT)
-    assert saved.files == (("opensearch.yml", "abc"),)
-    assert saved.extra_plugins == (PluginSeen("extra", "2.19.4.0"),)
-    assert len(saved.plugins) == 2
+    assert (saved.files, saved.digest) == (("opensearch.yml",), "abc")
+    assert saved.plugins == (PluginSeen("extra", "2.19.4.0"), PluginSeen("security", "2.19.4.0"))
 
 
 @pytest.mark.parametrize(
@@ -227,5 +226,5 @@ def test_a_strange_user_gets_no_sudoers_line(shardlift, user):
 
 
 def test_the_printed_agent_is_the_program(shardlift):
-    assert shardlift("host", "agent")[:2] == (0, PROGRAM.read_text("utf-8"))
+    assert shardlift("host", "agent")[:2] == (0, PROGRAM)
     assert shardlift("host", "agent", "--json")[1]["sha256"] == agent.digest()

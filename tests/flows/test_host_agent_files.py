@@ -81,7 +81,7 @@ def test_a_plugin_that_has_become_a_part_of_the_engine_is_removed(host: AgentShe
 def test_a_line_break_in_the_name_of_a_file_adds_nothing_to_the_backup(host: AgentShell) -> None:
     host.write("config/a\tb\nplugin\tx\t1\textra", "")
     lines = host.run(f"{HERE} describe() {{ :; }}; backup").splitlines()
-    assert [line.split("\t")[:2] for line in lines] == [["file", "a?b?plugin?x?1?extra"]]
+    assert [line.split("\t")[:2] for line in lines[1:]] == [["file", r"a\tb\nplugin\tx\t1\textra"]]
 
 
 def test_the_log_is_that_of_the_engine(host: AgentShell) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -11,9 +10,8 @@ import psutil
 import pytest
 
 from shardlift.errors import DriverError
-from shardlift.hosts.protocol import Completed, Host
 from shardlift.hosts.scripts import forget_script, run_script, script_of
-from shardlift.hosts.this_machine import ThisMachine
+from shardlift.hosts.this_machine import FolderAgent, ThisMachine
 from shardlift.program import Ended
 
 
@@ -23,13 +21,12 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-async def ask(work: Callable[[Host], Awaitable[Completed]]) -> Completed:
-    return await work(ThisMachine())
+HERE = FolderAgent(ThisMachine())
 
 
 async def run(script: str, key: str = "one", timeout_s: float = 20) -> Ended:
     environment = {"SHARDLIFT_NODE": "a b"}
-    return await run_script(ask, "data-1", script.encode(), key=key, environment=environment, timeout_s=timeout_s)
+    return await run_script(HERE, "data-1", script.encode(), key=key, environment=environment, timeout_s=timeout_s)
 
 
 async def test_it_runs_once_for_each_key(home: Path) -> None:
@@ -39,7 +36,7 @@ async def test_it_runs_once_for_each_key(home: Path) -> None:
         assert (ended.code, ended.output) == (0, "a b")
     await run(script, key="two")
     assert (home / "ran").read_text() == "a b\n" * 2
-    await forget_script(ask, "one")
+    await forget_script(HERE, "one")
     await run(script)
     assert (home / "ran").read_text() == "a b\n" * 3
 

@@ -19,11 +19,11 @@ import pytest
 from shardlift.cli.main import run
 from shardlift.cli.session import Session, own_server
 from shardlift.home import write_file
-from shardlift.hosts.launcher import start_mark
 from shardlift.server.backends import open_home_service
 from shardlift.service.profile import first_project, read_credentials, write_credentials
 from shardlift.service.requests import Credentials
 from shardlift.settings import Settings
+from shardlift.start_mark import start_mark
 from tests import needs
 from tests.driver_fakes import make_archive
 from tests.samples import Raises

@@ -8,10 +8,11 @@ from pathlib import Path
 import pytest
 
 from shardlift.errors import DriverError
-from shardlift.hosts.agent import Installation, JobState, UnitProcess, UnitState
-from shardlift.hosts.protocol import CannotRevertError, HostUnreachableError, ProcessSeen
+from shardlift.hosts.agent import HostAgent, Installation, JobState, digest
+from shardlift.hosts.node_agent import UnitProcess, UnitState
+from shardlift.hosts.protocol import CannotRevertError, Completed, HostUnreachableError, ProcessSeen
 from shardlift.model import Installed
-from tests.fake_agent import remote
+from tests.fake_agent import FakeAgent, remote
 from tests.observations import CLUSTER, NEW
 
 VIRTUAL_TIME = True
@@ -24,15 +25,16 @@ KEY = "task-1"
 
 async def test_a_silent_host_is_asked_again_and_never_counts_as_stopped(tmp_path: Path) -> None:
     lost = HostUnreachableError("lost", remedy="check it")
-    _, nodes = remote(tmp_path, process=[lost, lost, RUNS])
+    answer = Completed(0, f"digest\t{digest()}\nstate\trunning\npid\t42\nstarted_at_s\t1.5\n".encode(), "")
+    agent, (_, nodes) = HostAgent(FakeAgent(as_root=[answer, lost, lost, answer, lost])), remote(tmp_path)
+    nodes.agent_of = lambda _address: agent
     assert await nodes.process(NODE) == ProcessSeen(42, 1.5)
-    _, nodes = remote(tmp_path, process=[lost])
     with pytest.raises(HostUnreachableError):
         await nodes.process(NODE)
 
 
 async def test_an_engine_that_ignores_the_stop_is_killed(tmp_path: Path) -> None:
-    agent, nodes = remote(tmp_path, process=[RUNS, *[RUNS] * 100, STOPPED])
+    agent, nodes = remote(tmp_path, process=[RUNS, *[RUNS] * 120, STOPPED])
     stopped = await nodes.stop(NODE, timeout_s=20)
     assert (stopped.killed, agent.count("stop"), agent.count("kill")) == (True, 1, 1)
 
@@ -56,7 +58,7 @@ async def test_a_unit_without_a_process_may_be_about_to_start_one(tmp_path: Path
     agent, nodes = remote(tmp_path, process=[prepares, prepares, STOPPED])
     assert not (await nodes.stop(NODE, timeout_s=20)).already
     assert agent.count("stop") == 1
-    agent, nodes = remote(tmp_path, process=[STOPPED, *[prepares] * 1000, RUNS])  # it takes five minutes
+    agent, nodes = remote(tmp_path, process=[STOPPED, *[prepares] * 1500, RUNS])  # it takes five minutes
     assert await nodes.start(NODE) == ProcessSeen(42, 1.5)
     restarts = UnitProcess(UnitState.STARTING, 0, None, "exit-code")
     _, nodes = remote(tmp_path, process=[STOPPED, restarts])

@@ -20,6 +20,7 @@ from shardlift.cli.session import client_of
 from shardlift.cli.simulation import Data, Indices, Replicas, Speed, simulation_of
 from shardlift.cli.upgrade_paths import upgrade_path_words
 from shardlift.errors import BusyError, NotFoundError, ShardliftError, UsageError
+from shardlift.hosts.kinds import kind_of
 from shardlift.model import ClusterStatus, EngineKind, InstanceType, Strategy
 from shardlift.model.values import listed
 from shardlift.printed import command
@@ -145,7 +146,7 @@ def delete(
     """Stop the nodes of a cluster and delete all their data. Refused while a task runs on the cluster."""
     client = client_of(context)
     found = client.get("clusters", cluster, project=project, states=False)
-    if not yes and (at_terminal() or found["driver"] != "sim"):  # a simulated cluster has no data to lose
+    if not yes and (at_terminal() or kind_of(found["driver"]).real):  # a simulated cluster has no data to lose
         _may_delete(found)
     finished(client, client.delete("clusters", found["cluster_id"]))
     if as_json:

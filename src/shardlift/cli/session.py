@@ -18,6 +18,7 @@ from shardlift.cli.client import Application, Client, Server
 from shardlift.cli.output import say
 from shardlift.errors import UsageError
 from shardlift.home import as_owner, default_home, home_named
+from shardlift.start_mark import start_mark
 
 if TYPE_CHECKING:  # at run time they are imported where they are needed: most commands only ask a server
     from shardlift.cli.application import InProcess
@@ -188,8 +189,6 @@ def own_server(folder: Path) -> Server | None:
         pid, mark, address, token = int(said["pid"]), said["mark"], str(said["address"]), str(said["owner_token"])
     except (OSError, ValueError, KeyError, TypeError):
         return None
-    from shardlift.hosts.launcher import start_mark  # noqa: PLC0415 - slow to import, and only needed beside a server
-
     if start_mark(pid) != mark:  # after a `kill -9` of the server, another process can get its pid
         return None
     tls = ssl.create_default_context()

@@ -176,7 +176,7 @@ async def _remove(service: Service, cluster: Cluster) -> None:
     try:
         await service.delete_cluster(cluster.id)
     except ShardliftError:
-        driver = service.backend.hosts(cluster)
+        driver = service.backend.driver(cluster.driver)
         for node in cluster.nodes:
             await driver.delete(node)
 

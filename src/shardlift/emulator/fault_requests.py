@@ -11,6 +11,7 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 
 from shardlift.errors import UsageError
 from shardlift.execution.backend import Backend
+from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, Fault, FaultKind
 from shardlift.server.backends import Backends
 from shardlift.server.css import moves, snapshots, upgrades
@@ -111,7 +112,7 @@ class Faults:
 
     def _simulated(self, cluster: Cluster) -> SimulatedCluster:
         clusters = simulated_clusters(self._service.backend)
-        if cluster.driver != "sim" or clusters is None:
+        if kind_of(cluster.driver).real or clusters is None:
             raise UsageError(
                 f"{cluster.name} runs on real nodes, but only simulated clusters can have faults",
                 field="cluster",

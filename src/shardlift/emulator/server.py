@@ -19,6 +19,7 @@ from pathlib import Path
 from shardlift.emulator.faults import create_emulator_app
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.execution.runner import Runner
+from shardlift.hosts.kinds import kind_of
 from shardlift.images.catalogue import Catalogue
 from shardlift.model import Cluster, InstanceType, Simulation, Strategy
 from shardlift.server.backends import open_backend
@@ -174,7 +175,7 @@ async def _offer_patch(service: Service, cluster: Cluster) -> None:
 async def _known(service: Service, project_id: str) -> Cluster | None:
     page = await service.clusters(project_id)
     found = next((cluster for cluster in page.items if cluster.name == NAME), None)
-    if found is not None and found.driver != "sim":
+    if found is not None and kind_of(found.driver).real:
         raise UsageError(
             f"the cluster {NAME} of this home has real nodes",
             field="--home",

@@ -8,7 +8,7 @@ from typing import Protocol
 
 from shardlift.clock import Clock
 from shardlift.engine.protocol import Engine
-from shardlift.hosts.protocol import Driver
+from shardlift.hosts.protocol import Hosts, Owner
 from shardlift.load_balancers.opening import open_load_balancer
 from shardlift.load_balancers.protocol import LoadBalancer
 from shardlift.model import Cluster, Image, Simulation, TrafficHook
@@ -22,10 +22,10 @@ class Backend(Protocol):
     def engine(self, cluster: Cluster) -> Engine:
         """Return a client for the REST API of the cluster. The caller closes it."""
 
-    def driver(self, name: str) -> Driver:
+    def driver(self, name: str) -> Owner:
         """Return the driver with this name. Raises UsageError if there is none."""
 
-    def hosts(self, cluster: Cluster) -> Driver:
+    def hosts(self, cluster: Cluster) -> Hosts:
         """Return the driver for the nodes of this cluster."""
         return self.driver(cluster.driver)
 

@@ -10,7 +10,7 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import ShardliftError
 from shardlift.execution.load_balancer import ClusterLoadBalancer
 from shardlift.execution.undo_log import UndoLog
-from shardlift.hosts.protocol import Driver
+from shardlift.hosts.protocol import Driver, Hosts, Machines, Owner, able
 from shardlift.model import Cluster, Finding, Image, Node, NodePlan, Observation, Policy, Strategy, SubStep, Wait
 from shardlift.settings import Settings
 from shardlift.store.journal import Control, Journal
@@ -67,7 +67,6 @@ class Outcome:
 
 
 ONLY_RESTARTED = Outcome("Not needed: the node is only restarted.")
-LEFT_TO_OTHERS = Outcome("Left to the person or the program that works on the host.")
 
 
 def failure_report(error: ShardliftError, more: Mapping[str, object]) -> tuple[str, dict[str, object]]:
@@ -96,7 +95,7 @@ class ClusterContext:
     cluster: Cluster
     image: Image
     engine: Engine
-    driver: Driver
+    hosts: Hosts
     load_balancer: ClusterLoadBalancer
     settings: Settings
     clock: Clock
@@ -128,7 +127,7 @@ class StepContext:
     settings: Settings
     clock: Clock
     engine: Engine
-    driver: Driver
+    hosts: Hosts
     undo_log: UndoLog
     load_balancer: ClusterLoadBalancer
     evidence_of: Callable[[SubStep], Mapping[str, object]]
@@ -143,6 +142,19 @@ class StepContext:
     upgraded_batches: tuple[frozenset[str], ...] = ()
     restarts: bool = False
     adjust_rate: Callable[[bool], Awaitable[None]] = _keep_rate
+
+    @property
+    def driver(self) -> Driver:
+        """The hosts, for work on them. The request has checked each ability, but people adopt clusters again."""
+        return able(self.hosts, Driver, "work")
+
+    @property
+    def machines(self) -> Machines:
+        return able(self.hosts, Machines, "reboot or move nodes")
+
+    @property
+    def owner(self) -> Owner:
+        return able(self.hosts, Owner, "add nodes")
 
     @property
     def zone(self) -> str:

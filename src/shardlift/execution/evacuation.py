@@ -187,6 +187,6 @@ async def find_member(ctx: StepContext) -> NodeSeen:
             return member
     raise StepFailedError(
         "the node is not in the cluster",
-        evidence={"process": str(await ctx.driver.process(ctx.node)), "log": list(await ctx.driver.log_tail(ctx.node))},
+        evidence={"process": str(await ctx.hosts.process(ctx.node)), "log": list(await ctx.hosts.log_tail(ctx.node))},
         remedy=f"bring it back (it should answer at {ctx.node.url}), then retry",
     )

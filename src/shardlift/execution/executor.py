@@ -29,7 +29,7 @@ from shardlift.execution.context import (
     failure_report,
 )
 from shardlift.execution.gates import NextNode
-from shardlift.execution.host_work import program_in
+from shardlift.execution.host_work.by_program import program_in
 from shardlift.execution.last_step import LastStep, is_last, rows_of
 from shardlift.execution.resume_state import ResumeState
 from shardlift.execution.spare_nodes import end_spares, spares_left
@@ -48,7 +48,7 @@ from shardlift.execution.steps.task_status_update import task_status_update
 from shardlift.execution.steps.traffic_removal import traffic_removal
 from shardlift.execution.undo_log import UndoLog
 from shardlift.execution.way_back import go_back
-from shardlift.hosts.protocol import HostUnreachableError
+from shardlift.hosts.protocol import HostUnreachableError, Machines, able
 from shardlift.model import (
     ALLOCATION_ENABLE,
     AT_ONCE,
@@ -146,7 +146,7 @@ class Executor:
         self._resume_state = ResumeState(
             task.id,
             context.cluster,
-            context.driver,
+            context.hosts,
             context.engine,
             context.journal,
             self._rows,
@@ -221,17 +221,20 @@ class Executor:
         if all(row.status is StepStatus.SUCCESS for row in self._rows.values()):
             return
         await self._retry(self._hold)
-        driver = self._context.driver
-        if driver.inspects:
+        if self._task.policy.operated:  # who works on the hosts also brings the release there
+            return
+        hosts = self._context.hosts
+        if hosts.inspects:
             await self._undo_log.begin_on_hosts()
         if self._task.kind is not TaskKind.REBOOTING:
-            await driver.prepare(self._context.image)
+            await hosts.prepare(self._context.image)
         for plan in self._task.plan.nodes:
             node = self._context.cluster.node(plan.name)
-            if plan.host is not None and not self._task.policy.operated and plan.host.address != node.address:
+            if plan.host is not None and plan.host.address != node.address:
                 await self._undo_log.begin_on_hosts(plan.host.source, plan.host.address)
                 rehearse = self._resume_state.to_rehearse(plan, self._task.plan.nodes)
-                await driver.move_in(node, plan.host, key=self._task.id, zone=plan.to_zone, rehearse=rehearse)
+                machines = able(hosts, Machines, "move nodes")
+                await machines.move_in(node, plan.host, key=self._task.id, zone=plan.to_zone, rehearse=rehearse)
                 if plan.host.model:  # nothing is left to do on the dead host
                     await self._relocate(plan, plan.host.address)
                     raise RelocatedError
@@ -370,7 +373,7 @@ class Executor:
         """Before a node stops, repeat what an earlier run checked, perhaps hours ago. Not if the node is down."""
         if not SubStep.SAFETY_CHECK < step <= SubStep.NODE_SHUTDOWN:
             return
-        if await self._retry(lambda: ctx.driver.process(ctx.node)) is None:
+        if await self._retry(lambda: ctx.hosts.process(ctx.node)) is None:
             return
         if await self._retry(lambda: self._resume_state.stopped_meanwhile(ctx.node.name)):
             return
@@ -414,7 +417,7 @@ class Executor:
         if not SubStep.NODE_SHUTDOWN <= step <= SubStep.CLUSTER_REJOIN:
             return {}
         try:
-            return {"log": list(await ctx.driver.log_tail(ctx.node))}
+            return {"log": list(await ctx.hosts.log_tail(ctx.node))}
         except DriverError as error:
             return {"log": [error.message]}
 
@@ -578,7 +581,7 @@ class Executor:
             settings=context.settings,
             clock=context.clock,
             engine=context.engine,
-            driver=context.driver,
+            hosts=context.hosts,
             undo_log=self._undo_log,
             load_balancer=context.load_balancer,
             evidence_of=lambda earlier: self._rows[plan.name, earlier].evidence,

@@ -16,7 +16,7 @@ import structlog
 
 from shardlift.engine.protocol import Engine
 from shardlift.execution.context import Outcome
-from shardlift.hosts.protocol import Driver
+from shardlift.hosts.protocol import Hosts
 from shardlift.model import Cluster, Image, NodePlan, StepRow, StepStatus, SubStep
 from shardlift.store.journal import Journal
 
@@ -33,7 +33,7 @@ class ResumeState:
 
     task_id: str
     cluster: Cluster
-    driver: Driver
+    hosts: Hosts
     engine: Engine
     journal: Journal
     rows: Rows
@@ -60,7 +60,7 @@ class ResumeState:
         return not any(moved) or not self.untouched((plan,))
 
     async def runs(self, name: str) -> bool:
-        return await self.driver.process(self.cluster.node(name)) is not None
+        return await self.hosts.process(self.cluster.node(name)) is not None
 
     async def stopped_meanwhile(self, name: str) -> bool:
         """Whether somebody has stopped the node as requested, perhaps while Shardlift did not run."""

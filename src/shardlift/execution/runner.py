@@ -213,7 +213,7 @@ class Runner:
             cluster=cluster,
             image=self._backend.target(cluster, task.image_id),
             engine=engine,
-            driver=self._backend.hosts(cluster),
+            hosts=self._backend.hosts(cluster),
             load_balancer=await self._load_balancer(cluster, journal, engine, task.id),
             settings=self._settings,
             clock=self._backend.clock(cluster, self._clock),

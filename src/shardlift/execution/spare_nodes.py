@@ -54,9 +54,9 @@ async def join_spare(ctx: StepContext, name: str) -> Node:
         spare = None
     if spare is None:
         spare = await _new_spare(ctx, name)
-    if await ctx.driver.process(spare) is None:  # never touch the files of a running node
+    if await ctx.hosts.process(spare) is None:  # never touch the files of a running node
         ctx.check_lease()
-        await ctx.driver.create(spare, ctx.image, seeds=ctx.cluster.nodes, heap_mib=ctx.cluster.heap_mib)
+        await ctx.owner.create(spare, ctx.image, seeds=ctx.cluster.nodes, heap_mib=ctx.cluster.heap_mib)
     await _join(ctx, spare)
     return spare
 
@@ -74,12 +74,12 @@ async def take_over(ctx: StepContext) -> None:
             f"the undo log has no spare node {ctx.plan.spare}",
             remedy="look for its data in the folders of the cluster's nodes, then report this error",
         )
-    if await ctx.driver.process(spare) is not None:
+    if await ctx.hosts.process(spare) is not None:
         spare_ctx = _must_finish(context_of_spare(ctx, spare, also_away=frozenset({ctx.node.name})))
         await with_raised_rate(spare_ctx, move_last_copies)
         await _stop(spare_ctx)
     ctx.check_lease()
-    await ctx.driver.hand_over(spare, ctx.node, key=ctx.task_id)
+    await ctx.owner.hand_over(spare, ctx.node, key=ctx.task_id)
 
 
 async def remove_unneeded_spare(ctx: StepContext) -> None:
@@ -121,7 +121,7 @@ async def end_spares(
 
     async def work() -> tuple[str, ...]:
         await hold()
-        await ctx.driver.prepare(ctx.image)
+        await ctx.hosts.prepare(ctx.image)
         return await _end_each(replace(ctx, report=report))
 
     await report_wait("the spare node to lose its shards, so that Shardlift can remove it")
@@ -151,12 +151,12 @@ async def end_spare(ctx: StepContext, spare: Node) -> None:
     Raises StepFailedError while it has the only started copy of a shard, or while the cluster needs its vote.
     """
     spare_ctx = _must_finish(context_of_spare(ctx, spare, also_away=frozenset()))
-    if await ctx.driver.process(spare) is None:
+    if await ctx.hosts.process(spare) is None:
         await _wait_until_gone(ctx, spare)
         if await _is_missed(spare_ctx):
-            await ctx.driver.create(spare, ctx.image, seeds=ctx.cluster.nodes, heap_mib=ctx.cluster.heap_mib)
+            await ctx.owner.create(spare, ctx.image, seeds=ctx.cluster.nodes, heap_mib=ctx.cluster.heap_mib)
             await _join(ctx, spare)
-    if await ctx.driver.process(spare) is not None:
+    if await ctx.hosts.process(spare) is not None:
         await _join(ctx, spare)
         if holds_data(spare, None):
             await evacuate(spare_ctx)
@@ -190,7 +190,7 @@ async def _new_spare(ctx: StepContext, name: str) -> Node:
     rule_input = RuleInput(
         seen=await ctx.engine.observe(), cluster=ctx.cluster, image=ctx.image, strategy=ctx.strategy, node=ctx.node
     )
-    ((address, http_port, transport_port),) = await ctx.driver.allocate(1, await ctx.undo_log.addresses())
+    ((address, http_port, transport_port),) = await ctx.owner.allocate(1, await ctx.undo_log.addresses())
     if ctx.plan.stands_in:
         kind, roles = InstanceType.MASTER, temporary_master_roles(ctx.node, rule_input.seen.node(ctx.node.name))
     else:
@@ -224,13 +224,13 @@ async def _join(ctx: StepContext, spare: Node) -> None:
         # If it crashed, the cluster may still list the old process while the new one boots.
         if spare.name in members and await ctx.engine.answers(spare.name):
             return
-        if await ctx.driver.process(spare) is None:
+        if await ctx.hosts.process(spare) is None:
             what = f"the spare node {spare.name} ended before it joined the cluster"
             remedy = "fix the cause that the log names, then retry; or use another strategy"
             raise await engine_ended(ctx, spare, what, remedy=remedy)
     raise StepFailedError(
         f"the spare node {spare.name} did not join within {ctx.settings.boot_timeout_s:.0f} s",
-        evidence={"log": list(await ctx.driver.log_tail(spare))},
+        evidence={"log": list(await ctx.hosts.log_tail(spare))},
         remedy="see the log; if the machine is only slow raise SHARDLIFT_BOOT_TIMEOUT_S, then retry",
     )
 
@@ -292,7 +292,7 @@ async def _stop(spare_ctx: StepContext) -> None:
 
 async def _remove(ctx: StepContext, spare: Node) -> None:
     ctx.check_lease()
-    await ctx.driver.delete(spare)
+    await ctx.owner.delete(spare)
     await ctx.undo_log.restore(kind=VOTING)
     await ctx.undo_log.restore(key=EXCLUDE_ID)
     await ctx.undo_log.spare_gone(spare.name)

@@ -38,7 +38,7 @@ async def go_back(ctx: StepContext, failed: SubStep) -> WayBack | None:
         return await _return_to_old_host(ctx, ctx.plan.host)
     if not ctx.replaced:
         return await _start_again(ctx) if failed is SubStep.NODE_REPLACEMENT else None
-    return await _go_back(ctx, ctx.driver) if isinstance(ctx.driver, Revertible) else None
+    return await _go_back(ctx, ctx.hosts) if isinstance(ctx.hosts, Revertible) else None
 
 
 async def _go_back(ctx: StepContext, driver: Revertible) -> WayBack | None:
@@ -89,9 +89,9 @@ async def _return_to_old_host(ctx: StepContext, host: NewHost) -> WayBack | None
     if ctx.node.address != host.source:
         ctx.check_lease()
         await ctx.driver.stop(ctx.node, timeout_s=ctx.settings.stop_timeout_s)
-        await ctx.driver.set_enabled(ctx.node, key=ctx.task_id, enabled=False)
+        await ctx.machines.set_enabled(ctx.node, key=ctx.task_id, enabled=False)
         await ctx.relocate(host.source)
-        await ctx.driver.set_enabled(old, key=ctx.task_id, enabled=True)
+        await ctx.machines.set_enabled(old, key=ctx.task_id, enabled=True)
     return await _start_again(replace(ctx, node=old))
 
 
@@ -126,7 +126,7 @@ async def _revert(ctx: StepContext, driver: Revertible) -> WayBack:
         old = await driver.revert(ctx.node, key=ctx.task_id)
         if await _joined(ctx):
             return WayBack(returned=True, note=f"{name} runs {old} again; a retry upgrades it anew")
-        cause = next((line for line in await ctx.driver.log_tail(ctx.node) if "downgrade" in line), "it did not join")
+        cause = next((line for line in await ctx.hosts.log_tail(ctx.node) if "downgrade" in line), "it did not join")
     except HostUnreachableError:
         raise
     except DriverError as error:
@@ -149,6 +149,6 @@ async def _joined(ctx: StepContext) -> bool:
     async for _ in ctx.rounds(ctx.settings.boot_timeout_s):
         if any(member.name == ctx.node.name for member in await ctx.engine.nodes()):
             return True
-        if await ctx.driver.process(ctx.node) is None:
+        if await ctx.hosts.process(ctx.node) is None:
             return False
     return False

@@ -1,4 +1,4 @@
-"""Typed calls of the host agent (`agent.sh`), over any `Host`. The first lines of that program describe its verbs."""
+"""Typed calls of the host agent for nodes that systemd runs. `shell/head.sh` describes its verbs."""
 
 from __future__ import annotations
 
@@ -10,32 +10,21 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import cache
-from importlib import resources
 from io import BytesIO
 
 from shardlift.errors import DriverError
+from shardlift.hosts.node_agent import CAUSE, Answer, NodeAgent, joined, number
 from shardlift.hosts.protocol import Completed, Host, HostUnreachableError
-from shardlift.model import HostReport, Installed, PluginSeen, Rehearsal
+from shardlift.model import HostReport, Installed, Rehearsal
 
 AGENT = "/usr/local/sbin/shardlift-host"
-PART_BYTES = 16 * 1024**2  # as in agent.sh
-_NO_FILE = 3
+PART_BYTES = 16 * 1024**2  # as in shell/files.sh
 _REHEARSED_S = 360.0  # the agent itself gives up after 240 s, and unpacks a package before
 # /run belongs to root, and is empty after a reboot.
 _UPLOAD = """umask 077 && mkdir -p "${1%/*}" && cat >"$1.new" || exit
 test "$(sha256sum <"$1.new" | cut -c 1-64)" = "$2" && mv "$1.new" "$1" || exit 1"""
-_CAUSE, _REMEDY = "shardlift-host: ", "remedy: "
+_PARTS = "head files arguments unit packages configuration installation moves rehearsal main"
 _SECONDS = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
-
-
-class UnitState(StrEnum):
-    """What systemd says of an engine. A unit that waits for its start is `starting`."""
-
-    RUNNING = "running"
-    STARTING = "starting"
-    STOPPING = "stopping"
-    STOPPED = "stopped"
-    FAILED = "failed"
 
 
 class JobState(StrEnum):
@@ -82,28 +71,6 @@ class SpareSeen:
 
 
 @dataclass(frozen=True, slots=True)
-class UnitProcess:
-    """`pid` is 0 without a process. `started_at_s` is in seconds since 1970, None if the unit never ran.
-
-    `result` is systemd's word for the last end, such as `success`, `exit-code`, `signal` or `oom-kill`.
-    """
-
-    state: UnitState
-    pid: int
-    started_at_s: float | None
-    result: str
-
-
-@dataclass(frozen=True, slots=True)
-class ConfigurationSaved:
-    """Each file with its sha256. `extra_plugins` are those that the package does not contain."""
-
-    files: tuple[tuple[str, str], ...]
-    plugins: tuple[PluginSeen, ...]
-    extra_plugins: tuple[PluginSeen, ...]
-
-
-@dataclass(frozen=True, slots=True)
 class Installation:
     """`version` is set once it is done. `failure` and `remedy` are empty unless it failed."""
 
@@ -114,10 +81,9 @@ class Installation:
     output: tuple[str, ...]
 
 
-@cache
 def program() -> bytes:
     """Return the text of the host agent."""
-    return resources.files(__package__).joinpath("agent.sh").read_bytes()
+    return joined(*_PARTS.split())
 
 
 @cache
@@ -125,28 +91,25 @@ def digest() -> str:
     return hashlib.sha256(program()).hexdigest()
 
 
-class HostAgent:
-    """The host agent of one machine. Every call can be repeated.
-
-    All calls raise DriverError with cause and remedy, and HostUnreachableError if nobody knows what happened.
-    """
+class HostAgent(NodeAgent):
+    """The host agent of one machine with systemd."""
 
     def __init__(self, host: Host) -> None:
-        self.host = host
-        self._command: tuple[str, ...] = ()
+        super().__init__(host)
+        self._command: list[str] = []  # `patient` shares it
 
     async def find(self, pid: int) -> EngineFound:
         """Return the installation of a running engine. `pid` as the engine itself reports it, also in a container."""
-        answer = _Answer(await self._call("find", str(pid)))
+        answer = Answer(await self._call("find", str(pid)))
         return EngineFound(**{name: answer.text(name) for name in EngineFound.__slots__})
 
     async def inspect(self, unit: str) -> HostReport:
         """Return what an upgrade would meet. Refreshes the host's package index, and changes nothing else."""
-        answer = _Answer(await self._call("inspect", unit, timeout_s=300))
+        answer = Answer(await self._call("inspect", unit, timeout_s=300))
         load, enabled = answer.row("unit_file", 2)
         java, java_version = answer.row("java", 2)
         problem = answer.text("source")
-        ahead_s = (_number(answer.text("clock")) or time.time()) - time.time()
+        ahead_s = (number(answer.text("clock")) or time.time()) - time.time()
         return HostReport(
             installed=_installed(answer),
             masked=load == "masked",
@@ -155,14 +118,14 @@ class HostAgent:
             config=answer.text("config"),
             start_timeout_s=_seconds(answer.text("start_timeout")),
             drop_ins=answer.texts("drop_in"),
-            certificates=tuple((file, _number(end)) for file, end in answer.rows("certificate")),
+            certificates=tuple((file, number(end)) for file, end in answer.rows("certificate")),
             certified=tuple((file, _names(text)) for file, text in answer.rows("certified")),
             java=java,
             java_version=java_version,
             free=tuple((path, int(size)) for path, size in answer.rows("free")),
             interferes=answer.texts("interferes"),
-            plugins=_plugins(answer, "packaged", "extra"),
-            extra_plugins=_plugins(answer, "extra"),
+            plugins=answer.plugins(),
+            extra_plugins=answer.plugins("extra"),
             keystore=answer.text("keystore"),
             edited=answer.texts("edited"),
             held=bool(answer.text("held")),
@@ -173,23 +136,11 @@ class HostAgent:
             ahead_s=round(ahead_s),
         )
 
-    async def process(self, unit: str) -> UnitProcess:
-        answer = _Answer(await self._call("process", unit))
-        return UnitProcess(
-            UnitState(answer.text("state")),
-            int(answer.text("pid") or 0),
-            _number(answer.text("started_at_s")),
-            answer.text("result"),
-        )
-
     async def installed(self, unit: str) -> Installed:
-        return _installed(_Answer(await self._call("installed", unit)))
+        return _installed(Answer(await self._call("installed", unit)))
 
     async def data_folders(self, unit: str) -> tuple[str, ...]:
-        return _Answer(await self._call("installed", unit)).texts("data")
-
-    async def plugins(self, unit: str) -> tuple[PluginSeen, ...]:
-        return _plugins(_Answer(await self._call("plugins", unit)), "packaged", "extra")
+        return Answer(await self._call("installed", unit)).texts("data")
 
     async def stage(self, package: str, version: str) -> None:
         """Download and verify the package from the host's own source. Installs nothing, and needs no stopped node."""
@@ -213,21 +164,13 @@ class HostAgent:
     async def rehearse(self, unit: str, package: str, version: str, files: Mapping[str, bytes]) -> Rehearsal:
         """Start a copy of the node with the staged or the installed version, and end it. `files` replace its own."""
         words = ("rehearse", unit, package, version)
-        answer = _Answer(await self._call(*words, stdin=_archive(files), timeout_s=_REHEARSED_S))
+        answer = Answer(await self._call(*words, stdin=_archive(files), timeout_s=_REHEARSED_S))
         starts = {"yes": True, "no": False}.get(answer.text("starts"))
         return Rehearsal(starts, answer.text("cause"))
 
     async def staged(self, package: str, version: str) -> frozenset[str]:
         """Return which files of this release are staged, as `receive` names them."""
-        return frozenset(_Answer(await self._call("staged", package, version)).texts("staged"))
-
-    async def stop(self, unit: str) -> None:
-        """Begin to stop the engine. `process` says when it has stopped."""
-        await self._call("stop", unit)
-
-    async def kill(self, unit: str) -> None:
-        """Send SIGKILL to all processes of the unit."""
-        await self._call("kill", unit)
+        return frozenset(Answer(await self._call("staged", package, version)).texts("staged"))
 
     async def start(self, unit: str) -> None:
         """Begin to start the engine. `process` says what comes of it."""
@@ -235,15 +178,15 @@ class HostAgent:
 
     async def neighbours(self, unit: str) -> tuple[str, ...]:
         """Return the units of the other engines that run on the host."""
-        return tuple(row[-1] for row in _Answer(await self._call("neighbours", unit)).rows("neighbour"))
+        return tuple(row[-1] for row in Answer(await self._call("neighbours", unit)).rows("neighbour"))
 
     async def reboot(self, key: str, unit: str) -> bool:
         """Reboot the host once for this key, and return whether it has done so. The engine stays down until `start`."""
-        return _Answer(await self._call("reboot", key, unit)).text("rebooted") == "yes"
+        return Answer(await self._call("reboot", key, unit)).text("rebooted") == "yes"
 
     async def survey(self, peer: str, folder: str) -> SpareSeen:
         """Return what a spare host has. `folder`: where the data of the node will be."""
-        answer = _Answer(await self._call("survey", peer, folder))
+        answer = Answer(await self._call("survey", peer, folder))
         return SpareSeen(
             address=answer.text("address"),
             names=tuple(filter(None, answer.row("name", 2))),
@@ -264,7 +207,7 @@ class HostAgent:
         Return whether anything has changed since the last call.
         """
         answer = await self._call("settle", key, unit, package, version, stdin=parcel, timeout_s=1800)
-        return _Answer(answer).text("settled") != "before"
+        return Answer(answer).text("settled") != "before"
 
     async def set_enabled(self, key: str, unit: str, *, enabled: bool) -> None:
         """Say whether the node lives on this host from now on."""
@@ -278,12 +221,6 @@ class HostAgent:
         """Delete what `empty` has put aside."""
         await self._call("discard", key, unit, timeout_s=1800)
 
-    async def backup(self, key: str, unit: str) -> ConfigurationSaved:
-        """Save the configuration folder. It stays as it is once `install` or `write` has this key."""
-        answer = _Answer(await self._call("backup", key, unit, timeout_s=300))
-        files = tuple((name, sha256) for name, sha256 in answer.rows("file"))
-        return ConfigurationSaved(files, _plugins(answer, "packaged", "extra"), _plugins(answer, "extra"))
-
     async def install(self, key: str, unit: str, package: str, version: str) -> None:
         """Begin to install a staged package. The installation survives a lost connection; `installing` reports it.
 
@@ -292,7 +229,7 @@ class HostAgent:
         await self._call("install", key, unit, package, version, timeout_s=120)
 
     async def installing(self, key: str) -> Installation:
-        answer = _Answer(await self._call("installing", key))
+        answer = Answer(await self._call("installing", key))
         state, version = answer.row("state", 2)
         return Installation(
             JobState(state),
@@ -307,69 +244,35 @@ class HostAgent:
 
         Return the files that the package has put beside those that people have edited.
         """
-        return _Answer(await self._call("finish", key, unit)).texts("proposed")
-
-    async def read(self, unit: str, name: str) -> bytes | None:
-        """Return a file of the configuration folder, None if there is no such file."""
-        return await self._read("read", unit, name)
-
-    async def saved(self, key: str, unit: str, name: str) -> bytes | None:
-        """Return a file of the backup, None if it has no such file."""
-        return await self._read("saved", key, unit, name)
-
-    async def write(self, key: str, unit: str, name: str, content: bytes) -> None:
-        """Replace a file of the configuration folder at once. It keeps its owner and mode. Requires a backup."""
-        await self._call("write", key, unit, name, hashlib.sha256(content).hexdigest(), stdin=content)
+        return Answer(await self._call("finish", key, unit)).texts("proposed")
 
     async def revert(self, key: str, unit: str) -> bool:
         """Replace the files that an upgrade changes by those of the backup.
 
         Return False, without any change, if the old version was installed again and did not start.
         """
-        return not _Answer(await self._call("revert", key, unit)).rows("refused")
-
-    async def log(self, unit: str, lines: int) -> tuple[str, ...]:
-        """Return the last lines of the engine's log, and then those of the journal."""
-        return tuple((await self._call("log", unit, str(lines))).decode(errors="replace").splitlines())
+        return not Answer(await self._call("revert", key, unit)).rows("refused")
 
     async def tidy(self, key: str) -> None:
         """Remove all that calls with this key have left on the host, and staged packages if no other task uses them."""
         await self._call("tidy", key)
-        self._command = ()  # the last task on a host removes the agent that we uploaded
+        self._command.clear()  # the last task on a host removes the agent that we uploaded
 
-    async def _read(self, *words: str) -> bytes | None:
-        ended = await self._run(words)
-        return None if ended.code == _NO_FILE else self._checked(ended)
-
-    async def _call(self, *words: str, stdin: bytes = b"", timeout_s: float = 60) -> bytes:
-        return self._checked(await self._run(words, stdin=stdin, timeout_s=timeout_s))
-
-    async def _run(self, words: Sequence[str], *, stdin: bytes = b"", timeout_s: float = 60) -> Completed:
+    async def _run(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> Completed:
         """Run a verb. If the agent itself did not answer, find it again once: a reboot removes an uploaded one."""
         known = bool(self._command)
         if not known:
-            self._command = await self._agent()
+            self._command[:] = await self._agent()
         ended = await self.host.as_root([*self._command, *words], stdin=stdin, timeout_s=timeout_s)
-        if ended.code and known and _CAUSE not in ended.stderr:
-            self._command = await self._agent()
+        if ended.code and known and CAUSE not in ended.stderr:
+            self._command[:] = await self._agent()
             ended = await self.host.as_root([*self._command, *words], stdin=stdin, timeout_s=timeout_s)
         return ended
-
-    def _checked(self, ended: Completed) -> bytes:
-        if ended.code == 0:
-            return ended.stdout
-        lines = ended.stderr.splitlines()
-        cause = next((line.removeprefix(_CAUSE) for line in lines if line.startswith(_CAUSE)), "")
-        remedy = next((line.removeprefix(_REMEDY) for line in lines if line.startswith(_REMEDY)), None)
-        if not cause:
-            cause = f"the host agent ended with {ended.code} and said: {ended.stderr.strip()[-300:] or 'nothing'}"
-            remedy = "retry; if it happens again, report these words"
-        raise DriverError(f"{self.host.name}: {cause}", remedy=remedy)
 
     async def _agent(self) -> tuple[str, ...]:
         """Return the command that runs this version of the agent: the installed one, or else an upload to /run."""
         seen = await self.host.as_root([AGENT, "version"], timeout_s=30)
-        if seen.code == 0 and _Answer(seen.stdout).text("digest") == digest():
+        if seen.code == 0 and Answer(seen.stdout).text("digest") == digest():
             return (AGENT,)
         uploaded = f"/run/shardlift-host/agent-{digest()[:16]}"
         try:
@@ -395,26 +298,6 @@ class HostAgent:
         )
 
 
-class _Answer:
-    """Lines of a name and its values, separated by tabs."""
-
-    def __init__(self, stdout: bytes) -> None:
-        self._lines = [line.split("\t") for line in stdout.decode(errors="replace").split("\n") if line]
-
-    def rows(self, name: str) -> list[list[str]]:
-        return [values for found, *values in self._lines if found == name]
-
-    def row(self, name: str, length: int) -> list[str]:
-        """Return the first line of this name. Missing values are empty."""
-        return [*next(iter(self.rows(name)), ()), *[""] * length][:length]
-
-    def text(self, name: str) -> str:
-        return self.row(name, 1)[0]
-
-    def texts(self, name: str) -> tuple[str, ...]:
-        return tuple(values[0] for values in self.rows(name))
-
-
 def _archive(files: Mapping[str, bytes]) -> bytes:
     """Return the files as a tar archive, or nothing without files."""
     if not files:
@@ -428,16 +311,8 @@ def _archive(files: Mapping[str, bytes]) -> bytes:
     return made.getvalue()
 
 
-def _installed(answer: _Answer) -> Installed:
+def _installed(answer: Answer) -> Installed:
     return Installed(answer.text("kind"), answer.text("package"), answer.text("version"), answer.text("state"))
-
-
-def _plugins(answer: _Answer, *whose: str) -> tuple[PluginSeen, ...]:
-    return tuple(PluginSeen(name, version) for name, version, of in answer.rows("plugin") if of in whose)
-
-
-def _number(text: str) -> float | None:
-    return float(text) if re.fullmatch(r"\d+", text) else None
 
 
 def _names(text: str) -> tuple[str, ...]:
@@ -448,4 +323,4 @@ def _names(text: str) -> tuple[str, ...]:
 def _seconds(text: str) -> float | None:
     """Return a time span of systemd, such as `1min 15s`, in seconds. None for `infinity`."""
     parts = re.findall(r"([\d.]+)([a-z]+)", text)
-    return sum(float(number) * _SECONDS.get(unit, 86_400 * 30) for number, unit in parts) if parts else None
+    return sum(float(count) * _SECONDS.get(unit, 86_400 * 30) for count, unit in parts) if parts else None

@@ -1,4 +1,4 @@
-"""Work as root in folders that an engine's user can write to, and never leave them through a link.
+"""Give away and delete folders that an engine's user can write to, as root, and never leave them through a link.
 
 That user can put a link, a FIFO or, by a hard link, another user's file under any name there, at any moment. So we
 never open a path into such a folder. We open each name from the descriptor of its folder, and neither follow a link nor
@@ -15,10 +15,9 @@ import os
 import shutil
 import stat
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Protocol
 
 from shardlift.errors import DriverError
 from shardlift.printed import command
@@ -27,55 +26,33 @@ _DEPTH_MAX = 64
 _COPY = ".shardlift-copy"
 
 
-class Reader(Protocol):
-    """A user whose right to read a file we can check."""
-
-    def may_read(self, file: os.stat_result) -> bool: ...
-
-
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A file, folder or link in a guarded folder.
-
-    `name` is relative to the folder that we walk. `parent` is the open folder that has the entry. `descriptor` stays
-    open until the loop continues. A link has no descriptor, but a `target`.
-    """
+    """An open file or folder. `parent` is the open folder that has its name. Both close when the loop continues."""
 
     name: str
     parent: int
     status: os.stat_result
-    descriptor: int = -1
-    target: str | None = None
+    descriptor: int
 
     @property
     def is_file(self) -> bool:
-        return self.target is None and stat.S_ISREG(self.status.st_mode)
+        return stat.S_ISREG(self.status.st_mode)
 
 
 @contextlib.contextmanager
-def folder(path: Path) -> Iterator[int]:
-    """Open the folder itself. Only root may be able to change its path."""
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+def _opened(name: Path | str, flags: int, parent: int | None = None) -> Iterator[int]:
+    descriptor = os.open(name, os.O_RDONLY | flags, dir_fd=parent)
     try:
         yield descriptor
     finally:
         os.close(descriptor)
 
 
-@contextlib.contextmanager
-def inside(parent: int, name: str) -> Iterator[tuple[int, os.stat_result]]:
-    """Open one name of an open folder. Raises OSError when it is a link or a socket; a FIFO opens without waiting."""
-    descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=parent)
-    try:
-        yield descriptor, os.fstat(descriptor)
-    finally:
-        os.close(descriptor)
-
-
 def walk(parent: int, at: str = "", depth: int = 0) -> Iterator[Entry]:
-    """Yield every file, folder and link below an open folder, and the content of each folder before the folder itself.
+    """Yield every file and folder below an open folder, and the content of each folder before the folder itself.
 
-    We skip FIFOs, sockets and devices, and names that disappear meanwhile. Raises DriverError if folders are nested
+    We skip links and special files, and names that disappear meanwhile. Raises DriverError if folders are nested
     more deeply than any engine does it.
     """
     if depth > _DEPTH_MAX:
@@ -87,23 +64,12 @@ def walk(parent: int, at: str = "", depth: int = 0) -> Iterator[Entry]:
         for name in (one.name for one in found):
             with contextlib.suppress(FileNotFoundError):
                 seen = os.stat(name, dir_fd=parent, follow_symlinks=False)
-                if stat.S_ISLNK(seen.st_mode):
-                    yield Entry(at + name, parent, seen, target=os.readlink(name, dir_fd=parent))
-                elif stat.S_ISREG(seen.st_mode) or stat.S_ISDIR(seen.st_mode):
-                    with inside(parent, name) as (descriptor, status):
+                if stat.S_ISREG(seen.st_mode) or stat.S_ISDIR(seen.st_mode):
+                    with _opened(name, os.O_NOFOLLOW | os.O_NONBLOCK, parent) as descriptor:
+                        status = os.fstat(descriptor)
                         if stat.S_ISDIR(status.st_mode):
                             yield from walk(descriptor, f"{at}{name}/", depth + 1)
-                        yield Entry(at + name, parent, status, descriptor)
-
-
-def read(path: Path, name: str, readers: Sequence[Reader], size_max: int) -> bytes:
-    """Return the last `size_max` bytes of a file in the folder. Empty unless a reader can read it and it is plain."""
-    with contextlib.suppress(OSError), folder(path) as parent, inside(parent, name) as (descriptor, status):
-        if stat.S_ISREG(status.st_mode) and any(reader.may_read(status) for reader in readers):
-            with open(descriptor, "rb", closefd=False) as source:
-                source.seek(max(0, status.st_size - size_max))
-                return source.read(size_max)
-    return b""
+                        yield Entry(name, parent, status, descriptor)
 
 
 def remove(path: Path, *, ignore_errors: bool = False) -> None:
@@ -124,14 +90,12 @@ def give(path: Path, uid: int, gid: int) -> None:
     Only files of the folder's former owner or group get a new one. If a file also has a name outside the folder, other
     users may need it there. So it keeps its owner, and the user gets a copy if the former owner owned the file.
     """
-    with folder(path) as top:
+    with _opened(path, os.O_DIRECTORY) as top:
         former = os.fstat(top)
         if former.st_uid == uid:
             return
         names = Counter(_identity(one.status) for one in walk(top) if one.is_file and one.status.st_nlink > 1)
         for one in walk(top):
-            if one.target is not None:
-                continue
             if one.is_file and one.status.st_nlink > max(1, names[_identity(one.status)]):
                 if one.status.st_uid == former.st_uid != 0:
                     _copy(one, uid, gid)
@@ -157,4 +121,4 @@ def _copy(entry: Entry, uid: int, gid: int) -> None:
         os.fsync(fresh)
         os.fchmod(fresh, stat.S_IMODE(entry.status.st_mode) & 0o777)
         os.fchown(fresh, uid, gid)
-    os.replace(_COPY, Path(entry.name).name, src_dir_fd=entry.parent, dst_dir_fd=entry.parent)
+    os.replace(_COPY, entry.name, src_dir_fd=entry.parent, dst_dir_fd=entry.parent)

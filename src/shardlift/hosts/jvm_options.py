@@ -15,13 +15,25 @@ from shardlift.hosts.translate import Release
 from shardlift.releases.default_java_options import default_options
 from shardlift.releases.removed_java_options import refuses
 
-OPTIONS = "jvm.options"
+OPTIONS, LOGGING = "jvm.options", "log4j2.properties"
 _LINE_END = re.compile("\r\n|\r|\n")  # as Java reads lines
 _FOR_JAVA = re.compile(r"(\d+)(-)?(\d+)?:(?=-)")
 _HEAP = re.compile(r"-X?m[sx]\d|-XX:(?:(?:Initial|Min|Max)(?:HeapSize|RAMPercentage|RAMFraction)|MaxRAM)=")
 _FRACTION = re.compile(r"(-XX:(?:Initial|Min|Max)RAM)Fraction=([1-9]\d*)")
 _COLLECTOR = re.compile(r"-XX:[+-]Use(?:Serial|Parallel|ConcMarkSweep|G1|Z|Shenandoah|Epsilon)GC\b")
 _NAME = re.compile(r"-Xmn|-Xss|-Xlog:[^:]*|-XX:[+-]?(?!CompileCommand)\w+|-D[^=]+")
+
+
+def with_defaults(name: str, own: bytes, new: bytes | None, java: int, old: bytes | Release | None) -> Change:
+    """Return any file that releases bring, with the new defaults. If people's lines cannot be merged, theirs stays."""
+    if new is not None and own == old:
+        return Change(new, "", ())  # as any package manager does, without a word
+    if new is not None and old is not None and name == OPTIONS:
+        return translate_jvm_options(own, new, java, old)
+    if new is not None and isinstance(old, bytes) and name == LOGGING and new != old:
+        require_short(decoded(own), name)
+        return Change.of(name, decoded(own), decoded(merge_lines(own, old, new)), ())
+    return Change(own, "", ())
 
 
 def translate_jvm_options(own: bytes, new: bytes, java: int, old: bytes | Release) -> Change:

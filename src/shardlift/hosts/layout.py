@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 from shardlift.home import path_part, write_file
-from shardlift.hosts.launcher import host_log_line
 from shardlift.model import Node
 
 
@@ -42,11 +41,6 @@ class NodePaths:
         return self.root / "logs"
 
     @property
-    def console(self) -> Path:
-        """The output of the engine. It is not in `logs`, because root opens it, and the engine only writes to it."""
-        return self.root / "console.log"
-
-    @property
     def run(self) -> Path:
         """Locks and the identity of the process. They belong to Shardlift's user; only `tmp` is the engine's."""
         return self.root / "run"
@@ -57,7 +51,7 @@ class NodePaths:
 
     @property
     def engine_owned(self) -> tuple[Path, ...]:
-        """The folders that the engine's user can write to: use `hosts.guarded` there. Data changes its owner last."""
+        """The folders that the engine's user can write to: the agent works there. Data changes its owner last."""
         return (self.tmp, self.logs, self.config, self.data)
 
     @property
@@ -74,10 +68,6 @@ class NodePaths:
         return self.root.parent / "snapshots"
 
     @property
-    def host_log(self) -> Path:
-        return self.root / "host.log"
-
-    @property
     def state(self) -> Path:
         return self.root / "node.json"
 
@@ -87,28 +77,9 @@ class NodePaths:
 
     def log(self, effect: str, **facts: Any) -> None:
         """Append one line to host.log, which proves what Shardlift did on the host, and how often."""
-        with self.host_log.open("ab", buffering=0) as sink:
-            sink.write(host_log_line(effect, facts))
-
-    def logged(self, effect: str, **facts: Any) -> bool:
-        """Return whether host.log has such a line."""
-        return any(
-            line.get("effect") == effect and all(line.get(name) == value for name, value in facts.items())
-            for line in self._log_lines()
-        )
-
-    def _log_lines(self) -> Iterator[dict[str, Any]]:
-        try:
-            text = self.host_log.read_text("utf-8", "replace")
-        except FileNotFoundError:
-            return
-        for line in text.splitlines():
-            try:
-                entry = json.loads(line)
-            except ValueError:  # incomplete, after a crash or on a full disk
-                continue
-            if isinstance(entry, dict):
-                yield entry
+        line = {"time": datetime.now(UTC).isoformat(), "effect": effect, **facts}
+        with (self.root / "host.log").open("a", encoding="utf-8") as sink:
+            sink.write(json.dumps(line) + "\n")
 
 
 def read_json(path: Path) -> dict[str, Any]:

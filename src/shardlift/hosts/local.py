@@ -6,49 +6,40 @@ import asyncio
 import json
 import os
 import re
-import subprocess
-import sys
 import threading
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Callable, Collection
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
 from shardlift.errors import DriverError
-from shardlift.home import open_folder
-from shardlift.hosts import addresses, config, guarded, jvm, launcher, process
-from shardlift.hosts.config import ConfigTarget
+from shardlift.home import open_folder, path_part
+from shardlift.hosts import addresses, guarded, jvm, render
+from shardlift.hosts.agent_driver import AgentDriver
+from shardlift.hosts.created_config import MARKER, files_in, marked, new_defaults
 from shardlift.hosts.layout import NodePaths, read_json, write_json
-from shardlift.hosts.protocol import Backup, Completed, Driver, Host, ProcessSeen, Restored, Stopped
-from shardlift.hosts.render import bootstrap_arguments
-from shardlift.hosts.scripts import forget_script, run_script
-from shardlift.hosts.this_machine import ThisMachine
-from shardlift.hosts.users import OTHERS, NodeUser, SystemUsers, ourselves, owners
+from shardlift.hosts.node_agent import UnitState
+from shardlift.hosts.protocol import Backup, Owner, ProcessSeen, Restored
+from shardlift.hosts.render import yml_name
+from shardlift.hosts.this_machine import FolderAgent, ThisMachine, in_thread
+from shardlift.hosts.translate import translate_created
+from shardlift.hosts.users import OTHERS, NodeUser, SystemUsers
 from shardlift.images.store import ImageStore, UnpackedImage
-from shardlift.model import EngineKind, Image, Node, PluginSeen
-from shardlift.printed import command
-from shardlift.program import Ended
+from shardlift.model import EngineKind, Image, NewHost, Node, PluginSeen
 from shardlift.settings import Settings
 
 T = TypeVar("T")
 
-_LAUNCH_TIMEOUT_S = 60
-_ORPHAN_TIMEOUT_S = 10
-_DELETE_STOP_TIMEOUT_S = 30
-_TAIL_BYTES = 128 * 1024
-_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+_STOP_TIMEOUT_S = 30
+_SETTINGS = {yml_name(kind): kind for kind in EngineKind}
 _DESCRIPTOR_LINE = re.compile(r"^(name|version)=(.*)$", re.MULTILINE)
 
 
-class LocalDriver(Driver):
-    """Nodes on this machine.
+class LocalDriver(AgentDriver, Owner):
+    """Lays out the folder of each node, and gives it an engine and a disk. The host agent does the rest."""
 
-    All work runs in threads, one operation at a time per node. If the operating system refuses something, the caller
-    gets a DriverError that names the file.
-    """
-
-    refusal = "Shardlift itself and all nodes of this cluster run on this machine"
-    owns, by_hand = True, False
+    by_hand = False
 
     def __init__(self, settings: Settings, store: ImageStore) -> None:
         self._settings = settings
@@ -73,63 +64,65 @@ class LocalDriver(Driver):
             self._store.pull(image)
             self._store.unpack(image)
 
-        await self._in_thread(work)
+        await in_thread(work)
 
     async def image_ready(self, image: Image, node: Node | None = None) -> bool:
         del node  # all nodes share this machine
-        return await self._in_thread(lambda: self._store.is_unpacked(image))
+        return await in_thread(lambda: self._store.is_unpacked(image))
 
     async def image_plugins(self, image: Image) -> tuple[PluginSeen, ...] | None:
         if not await self.image_ready(image):
             return None
-        return await self._in_thread(lambda: _plugins(self._store.unpacked(image.id).path))
+        return await in_thread(lambda: _plugins(self._store.unpacked(image.id).path))
 
     # ---- the life of a node --------------------------------------------------------------------------------------
 
     async def create(self, node: Node, image: Image, *, seeds: tuple[Node, ...], heap_mib: int) -> None:
         def work(paths: NodePaths) -> None:
-            if process.find(paths) is not None:
-                return  # a repeated `cluster create`; the folders of a running engine keep their user
             open_folder(paths.run)
             for folder in (paths.data, paths.logs, paths.tmp):
                 folder.mkdir(mode=0o750, exist_ok=True)
-            user = self._users.own(paths)
+            user, engine = self._users.own(paths), self._store.unpacked(image.id)
             user.require(paths.root, "the node's folder")
-            target = self._target(image.id, heap_mib, user)
             if not paths.state.exists():
                 write_json(paths.state, {"heap_mib": heap_mib, "node_id": node.id})
-            config.lay(paths, node, seeds, target)
+            if not paths.config.exists():
+                fresh = render.fresh_copy(render.rendered(engine, paths, self._java(image, user), heap_mib), paths)
+                (fresh / yml_name(image.engine)).write_text(render.render_yml(engine, node, seeds, paths), "utf-8")
+                write_json(fresh / MARKER, {"image": image.id})
+                user.own(fresh)
+                fresh.rename(paths.config)
             if _current(paths) is None:
-                _point(paths, target.image.path)
+                _point(paths, engine.path)
                 paths.log("create", image=image.id)
 
-        await self._on(node, work)
-
-    async def process(self, node: Node) -> ProcessSeen | None:
-        return await self._on(node, process.find)
+        if await self.process(node) is None:  # or `cluster create` is repeated, and the folders keep their user
+            await self._on(node, work)
 
     async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> ProcessSeen:
-        def work(paths: NodePaths) -> ProcessSeen:
-            running = process.find(paths)
-            if running is not None:
-                return running
-            process.end_orphans(paths, _ORPHAN_TIMEOUT_S)
-            image = self._engine(paths)
-            user = self._users.own(paths)
-            java = self._java(image, user)
-            for path, what in (
-                (image.path / "bin" / str(image.engine), "the engine"),
-                (paths.config, "its configuration"),
-                (paths.data, "its data"),
-            ):
+        def command(paths: NodePaths) -> tuple[str, list[str]]:
+            image, user = self._engine(paths), self._users.own(paths)
+            program = image.path.absolute() / "bin" / str(image.engine)
+            for path, what in ((program, "the engine"), (paths.config, "its configuration"), (paths.data, "its data")):
                 user.require(path, what)
             _share_snapshots(paths, user)  # an engine does not start if its settings name a missing folder
-            return _launch(paths, image, java, user, bootstrap, options=self._settings.jvm_options)
+            variables = render.environment(paths, image, self._java(image, user), self._settings.jvm_options)
+            arguments = render.bootstrap_arguments(image.engine, image.version, bootstrap)
+            # `env` would take a path with = for a variable.
+            run = ("/bin/sh", "-c", 'exec "$0" "$@"', str(program), *arguments)
+            return image.id, [*map("=".join, variables.items()), *run]
 
-        return await self._on(node, work)
+        seen = await self.agent(node).process(self.unit(node))
+        if seen.state is UnitState.STOPPING:  # only children of a killed engine are left
+            await self.stop(node, timeout_s=_STOP_TIMEOUT_S)
+        elif seen.living is not None:
+            return seen.living
+        return await self.agent(node).start(self.unit(node), *await self._on(node, command))
 
-    async def stop(self, node: Node, *, timeout_s: float) -> Stopped:
-        return await self._on(node, lambda paths: process.end(paths, timeout_s))
+    async def survey(self, node: Node, host: str) -> NewHost:
+        raise DriverError(
+            f"{node.name} cannot move to {host}: all nodes of this cluster run on this machine", remedy="name no host"
+        )
 
     async def snapshot_folder(self, node: Node) -> str:
         def work(paths: NodePaths) -> str:
@@ -142,7 +135,6 @@ class LocalDriver(Driver):
         def work(paths: NodePaths) -> None:
             cluster = paths.root.parent
             if paths.root.exists():
-                process.end(paths, _DELETE_STOP_TIMEOUT_S)
                 guarded.remove(paths.root)
             with self._turns[NodePaths(cluster)]:  # other threads delete the cluster's other nodes now
                 if cluster.exists() and {*cluster.iterdir()} <= {paths.snapshots}:
@@ -150,19 +142,25 @@ class LocalDriver(Driver):
             if os.geteuid() == 0 and not cluster.exists():
                 self._users.remove(node.cluster_id)
 
+        await self.stop(node, timeout_s=_STOP_TIMEOUT_S)
         await self._on(node, work)
 
     # ---- the steps of an upgrade -----------------------------------------------------------------------------------
 
     async def backup(self, node: Node, *, key: str) -> Backup:
-        return await self._on(node, lambda paths: config.save(paths, key, _plugins(paths.engine)))
+        saved = await super().backup(node, key=path_part(key, "key"))
+        for name in _SETTINGS.keys() & saved.links:
+            raise DriverError(
+                f"{self.unit(node)}/config/{name} is a link, so Shardlift cannot translate its settings",
+                remedy="replace the link by a copy of the file, then retry",
+            )
+        return saved
 
     async def current_image(self, node: Node) -> str | None:
         return await self._on(node, _current)
 
     async def switch(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
         def work(paths: NodePaths) -> bool:
-            self._require_stopped(paths, "Shardlift replaces its engine")
             user = self._users.of_node(paths)
             engine = self._store.unpacked(image.id).path.absolute()
             changed = fresh_data and _set_aside(paths, key, user)
@@ -173,15 +171,14 @@ class LocalDriver(Driver):
                 paths.log("switch", key=key, image=image.id, fresh_data=fresh_data)
             return changed
 
+        await self._require_stopped(node, "Shardlift replaces its engine")
         return await self._on(node, work)
 
     async def hand_over(self, source: Node, target: Node, *, key: str) -> bool:
         giver = NodePaths.of(self._nodes, source)
 
         def work(paths: NodePaths) -> bool:
-            self._require_stopped(paths, f"it gets the data of {source.name}")
             with self._turns[giver]:
-                self._require_stopped(giver, f"{target.name} gets its data")
                 user = self._users.of_node(paths)
                 moved = _take_over(giver, paths, key)
                 giver.data.mkdir(mode=0o750, exist_ok=True)
@@ -190,31 +187,61 @@ class LocalDriver(Driver):
                 paths.log("hand over", key=key, source=source.name)
             return moved
 
+        await self._require_stopped(target, f"it gets the data of {source.name}")
+        await self._require_stopped(source, f"{target.name} gets its data")
         return await self._on(target, work)
 
     async def restore(self, node: Node, image: Image, *, key: str, zone: str | None = None) -> Restored:
-        def work(paths: NodePaths) -> Restored:
-            self._require_stopped(paths, "Shardlift replaces its configuration")
-            user = self._users.of_node(paths)
+        """Replace one file after the other. A file that fits does not change again, so a crash does no harm."""
+        await self._require_stopped(node, "Shardlift replaces its configuration")
+        paths, agent, unit = NodePaths.of(self._nodes, node), self.agent(node), self.unit(node)
+        report, done = paths.backups / path_part(key, "key") / "restored.json", {"image": image.id, "key": key}
+        await self._on(node, partial(_take_up, key=key))
+        marker = marked(await self.read(node, MARKER))
+        already = done.items() <= marker.items()
+        if not already:
+            files, notes, kept = await self._changes(node, str(marker.get("image", node.image_id)), image, key, zone)
+            told = {"translated": [*dict.fromkeys(read_json(report).get("translated", []) + notes)], "kept": kept}
+            await in_thread(lambda: write_json(report, told), node.name)
+            for name, content in (files | {MARKER: json.dumps(done).encode()}).items():
+                await (agent.remove(key, unit, name) if content is None else agent.write(key, unit, name, content))
+            await in_thread(lambda: paths.log("restore", **done), node.name)
+        told = read_json(report)
+        return Restored(already, tuple(told.get("translated", ())), tuple(told.get("kept", ())))
+
+    async def _changes(
+        self, node: Node, source_id: str, image: Image, key: str, zone: str | None
+    ) -> tuple[dict[str, bytes | None], list[str], list[str]]:
+        """Return what `new_defaults` returns, and the settings too. The image may be one of another engine."""
+
+        def defaults(paths: NodePaths) -> tuple[dict[str, bytes], dict[str, bytes], int]:
+            java = self._java(image, self._users.own(paths))
             heap_mib = int(read_json(paths.state).get("heap_mib", self._settings.heap_mib))
-            return config.rebuild(paths, key, self._target(image.id, heap_mib, user), zone)
+            new = render.rendered(engine, paths, java, heap_mib)
+            return files_in(paths.rendered / path_part(source_id, "image")), files_in(new), java.feature
 
-        return await self._on(node, work)
-
-    async def run_script(
-        self, node: Node, script: bytes, *, key: str, environment: Mapping[str, str], timeout_s: float
-    ) -> Ended:
-        return await run_script(_here, node.name, script, key=key, environment=environment, timeout_s=timeout_s)
-
-    async def forget_script(self, node: Node, *, key: str) -> None:
-        del node
-        await forget_script(_here, key)
-
-    async def plugins(self, node: Node) -> tuple[PluginSeen, ...]:
-        return await self._on(node, lambda paths: _plugins(paths.engine))
-
-    async def tidy(self, *, key: str, hosts: Collection[str] = ()) -> None:
-        """Nothing: `discard` leaves nothing."""
+        engine, saved = self._store.unpacked(image.id), await self.backup(node, key=key)
+        files, notes, kept = await new_defaults(partial(self.read, node), saved, *await self._on(node, defaults))
+        release, target = render.release_of(engine), yml_name(image.engine)
+        source = next((name for name in (target, *_SETTINGS) if name in saved.files), target)
+        own = await self.read(node, source) or await self.agent(node).saved(key, self.unit(node), source)
+        if not own:
+            raise DriverError(f"{self.unit(node)}/config has no {source}", remedy="put the file back, then retry")
+        repository = {render.PATH_REPO: [str(NodePaths.of(self._nodes, node).snapshots)]}
+        change = translate_created(own, _SETTINGS[source], release, {render.ZONE: zone} if zone else {}, repository)
+        files |= {} if change.content == await self.read(node, target) else {target: change.content}
+        notes += change.notes
+        for other in {*EngineKind} - {image.engine}:
+            left = {
+                yml_name(other): f"{yml_name(other)} is now {target}",
+                f"{other}.keystore": f"{release} cannot read {other}.keystore and makes a new keystore: add your "
+                f"secure settings again with {image.engine}-keystore",
+            }
+            for name in sorted(kept & left.keys()):
+                files[name] = None
+                notes.append(left[name])
+                kept.remove(name)
+        return files, notes, sorted(kept - {target})
 
     async def discard(self, node: Node, *, key: str) -> None:
         def work(paths: NodePaths) -> None:
@@ -224,19 +251,20 @@ class LocalDriver(Driver):
             if kept:
                 paths.log("discard", key=key)
 
+        await super().discard(node, key=key)
         await self._on(node, work)
 
-    async def log_tail(self, node: Node, lines: int = 40) -> tuple[str, ...]:
-        def work(paths: NodePaths) -> tuple[str, ...]:
-            # Engines also print their log, so the console has both. If it is empty, use the log file.
-            log = guarded.read(paths.root, paths.console.name, (ourselves(),), _TAIL_BYTES) or guarded.read(
-                paths.logs, f"{node.cluster_id}.log", owners(paths.engine_owned), _TAIL_BYTES
-            )
-            return tuple(log.decode("utf-8", "replace").splitlines()[-lines:])
-
-        return await self._on(node, work)
-
     # ---- helpers -----------------------------------------------------------------------------------------------------
+
+    def agent(self, node: Node) -> FolderAgent:
+        return FolderAgent(ThisMachine(node.name))
+
+    def unit(self, node: Node) -> str:
+        return str(NodePaths.of(self._nodes, node).root)
+
+    def settings_files(self, node: Node) -> Collection[str]:
+        del node
+        return _SETTINGS
 
     async def _on(self, node: Node, work: Callable[[NodePaths], T]) -> T:
         paths = NodePaths.of(self._nodes, node)
@@ -245,34 +273,11 @@ class LocalDriver(Driver):
             with self._turns[paths]:
                 return work(paths)
 
-        return await self._in_thread(alone, node.name)
-
-    async def _in_thread(self, work: Callable[[], T], subject: str = "this machine") -> T:
-        """Run the work in a thread. Raises DriverError if the operating system refuses something.
-
-        Nobody can interrupt a thread. So a cancelled call waits for its work, because its caller releases the cluster
-        lease next.
-        """
-        working = asyncio.create_task(asyncio.to_thread(work))
-        try:
-            return await asyncio.shield(working)
-        except asyncio.CancelledError:
-            await asyncio.wait({working})
-            raise
-        except OSError as error:
-            where = f" at {error.filename}" if error.filename else ""
-            raise DriverError(
-                f"{subject}: {error.strerror or error}{where}",
-                remedy="check disk space, owner and mode there, then retry",
-            ) from error
+        return await in_thread(alone, node.name)
 
     def _java(self, image: jvm.NeedsJava, user: NodeUser) -> jvm.Jvm:
         chosen = jvm.choose(image, jvm.find(self._settings))
         return jvm.reachable(chosen, user, self._home / "jvms")
-
-    def _target(self, image_id: str, heap_mib: int, user: NodeUser) -> ConfigTarget:
-        image = self._store.unpacked(image_id)
-        return ConfigTarget(image, self._java(image, user), heap_mib, user)
 
     def _engine(self, paths: NodePaths) -> UnpackedImage:
         image_id = _current(paths)
@@ -283,16 +288,24 @@ class LocalDriver(Driver):
             )
         return self._store.unpacked(image_id)
 
-    def _require_stopped(self, paths: NodePaths, what: str) -> None:
-        running = process.find(paths)
+    async def _require_stopped(self, node: Node, what: str) -> None:
+        running = await self.process(node)
         if running is not None:
             raise DriverError(
-                f"{paths.root.name} still runs as process {running.pid}", remedy=f"stop it before {what}, then retry"
+                f"{node.name} still runs as process {running.pid}", remedy=f"stop it before {what}, then retry"
             )
 
 
-async def _here(work: Callable[[Host], Awaitable[Completed]]) -> Completed:
-    return await work(ThisMachine())
+def _take_up(paths: NodePaths, key: str) -> None:
+    """Require a backup. Earlier releases exchanged the whole configuration folder: finish what a crash left of that."""
+    if not (paths.backups / key).is_dir():
+        raise DriverError(
+            f"{paths.root.name} has no configuration backup {key}", remedy="abort the task and start a new upgrade"
+        )
+    if not paths.config.exists() and (paths.root / f"config.{key}.new").exists():
+        (paths.root / f"config.{key}.new").rename(paths.config)
+    for left in paths.root.glob(f"config.{key}.*"):
+        guarded.remove(left, ignore_errors=True)
 
 
 def _share_snapshots(paths: NodePaths, user: NodeUser) -> None:
@@ -351,71 +364,6 @@ def _take_over(giver: NodePaths, paths: NodePaths, key: str) -> bool:
         )
     write_json(paths.state, state | {"data_taken_for": key})
     return True
-
-
-def _launch(
-    paths: NodePaths, image: UnpackedImage, java: jvm.Jvm, user: NodeUser, bootstrap: tuple[str, ...], *, options: str
-) -> ProcessSeen:
-    """Run the launcher and read its answer. It finishes its work even if someone kills Shardlift meanwhile."""
-    order = {
-        "run": str(paths.run),
-        "console": str(paths.console),
-        "host_log": str(paths.host_log),
-        "image": image.id,
-        "argv": [
-            str(image.path.absolute() / "bin" / str(image.engine)),
-            *bootstrap_arguments(image.engine, image.version, bootstrap),
-        ],
-        "env": _environment(paths, image, java, options),
-        "cwd": str(paths.tmp),
-        "uid": user.uid if user.drops else None,
-        "gid": user.gid,
-        "groups": list(user.groups),
-    }
-    try:
-        answer = subprocess.run(  # noqa: S603  # our own launcher
-            [sys.executable, "-I", "-S", launcher.__file__],
-            input=json.dumps(order),
-            capture_output=True,
-            text=True,
-            check=False,
-            timeout=_LAUNCH_TIMEOUT_S,
-            start_new_session=True,
-        )
-        result = json.loads(answer.stdout) if answer.returncode == 0 else {"failure": answer.stderr.strip()[-2000:]}
-    except subprocess.TimeoutExpired:
-        result = {"failure": f"no answer within {_LAUNCH_TIMEOUT_S} s"}
-    if result.get("failure") is not None:
-        raise DriverError(
-            f"Shardlift cannot start {paths.root.name}: {result['failure']}", remedy="remove the cause, then retry"
-        )
-    identity = read_json(paths.run / "pid.json")
-    if result.get("already") and process.find(paths) is None:
-        raise DriverError(
-            f"Shardlift cannot start {paths.root.name}: a process that its engine (process {identity.get('pid')}) left"
-            f" behind still holds {paths.run / 'lock'}",
-            remedy=f"find the process with `{command('fuser {}', paths.run / 'lock')}`, end it, then retry",
-        )
-    return ProcessSeen(int(identity["pid"]), float(identity["started_at_s"]))
-
-
-def _environment(paths: NodePaths, image: UnpackedImage, java: jvm.Jvm, options: str) -> dict[str, str]:
-    """Return the whole environment of the engine. It gets nothing from our own. `options`: more for its JVM."""
-    home = str(java.home)
-    env = {
-        "PATH": _PATH,
-        "LANG": "C.UTF-8",
-        "HOME": str(paths.tmp),
-        "TMPDIR": str(paths.tmp),
-        process.NODE_VARIABLE: str(paths.root),
-    }
-    if image.engine is EngineKind.OPENSEARCH:
-        env |= {"OPENSEARCH_PATH_CONF": str(paths.config), "OPENSEARCH_TMPDIR": str(paths.tmp)}
-        env["OPENSEARCH_JAVA_OPTS"] = options
-        return env | {"JAVA_HOME" if image.version.major == 1 else "OPENSEARCH_JAVA_HOME": home}
-    env |= {"ES_PATH_CONF": str(paths.config), "ES_TMPDIR": str(paths.tmp), "ES_JAVA_OPTS": options}
-    knows_own = (image.version.major, image.version.minor) >= (7, 12)
-    return env | {"ES_JAVA_HOME" if knows_own else "JAVA_HOME": home}
 
 
 def _plugins(engine: Path) -> tuple[PluginSeen, ...]:

@@ -1,13 +1,13 @@
-"""What Shardlift does on the host of a node: files and processes. `hosts.local` does it on this machine."""
+"""What Shardlift does on the host of a node: files and processes."""
 
 # ruff: noqa: ARG002  # the methods name their arguments for those that implement them
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import NoReturn, Protocol
+from typing import Protocol, TypeVar, cast
 
 from shardlift.errors import DriverError
 from shardlift.model import HostReport, Image, NewHost, Node, PluginSeen
@@ -68,11 +68,12 @@ class Stopped:
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """A backup of a node's configuration. `digest` is a sha256 of names and contents."""
+    """A backup of a node's configuration. `digest` is a sha256 of names and contents. `links`: files that are."""
 
     digest: str
     files: tuple[str, ...]
     plugins: tuple[PluginSeen, ...]
+    links: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,28 +91,22 @@ class Restored:
     diffs: tuple[str, ...] = ()
 
 
-class Driver(ABC):
-    """Files and processes of one or more nodes.
+class Hosts(ABC):
+    """What Shardlift can ask about the hosts of any cluster. All methods raise DriverError with cause and remedy.
 
-    Each method is idempotent: it first checks whether its work is done. `key` is a task id, and connects repeated calls
-    of one task. All methods raise DriverError with a cause and a remedy, and leave nothing half done.
-
-    What a kind of host cannot do ends with `refusal` and `remedy`. Other code asks only these questions:
-
-    - `reaches`: Shardlift can work there. If not, a person or a program does.
-    - `owns`: Shardlift has created the nodes. So it adds others, and gives them other disks.
-    - `by_hand`: a person may work there instead of Shardlift.
-    - `inspects`: it can look at the hosts, and leaves files there until `tidy`. Two requests would disturb each other.
+    `inspects`: it can look at the hosts, and leaves files there until `tidy`. Two requests would disturb each other.
+    `by_hand`: a person may work there instead of Shardlift.
     """
 
-    refusal = "Shardlift cannot do this on such hosts"
-    remedy = "do it there yourself"
-    reaches, owns, inspects, by_hand = True, False, False, True
+    inspects, by_hand = False, True
 
-    def refuse(self) -> NoReturn:
-        raise DriverError(self.refusal, remedy=self.remedy)
+    @abstractmethod
+    async def process(self, node: Node) -> ProcessSeen | None:
+        """Return the node's living process, or None. It also finds an engine that a person has started."""
 
-    # the release
+    @abstractmethod
+    async def log_tail(self, node: Node, lines: int = 40) -> tuple[str, ...]:
+        """Return the last lines that the engine has logged or printed, oldest first. May be empty."""
 
     @abstractmethod
     async def prepare(self, image: Image) -> None:
@@ -137,76 +132,83 @@ class Driver(ABC):
         """
         return {}
 
-    # a node and its process
+    @abstractmethod
+    async def survey(self, node: Node, host: str) -> NewHost:
+        """Return what the node would find on another host. Raises DriverError if it cannot move there."""
+
+    async def tidy(self, *, key: str, hosts: Collection[str] = ()) -> None:
+        """Remove all that calls with this key have left on the hosts. The task has ended.
+
+        `hosts`: addresses of hosts to which nodes have moved, or should have moved.
+        """
+        return
+
+
+class Driver(Hosts):
+    """Hosts on which Shardlift itself works: over SSH, on this machine, or in the simulator.
+
+    Each method is idempotent: it first checks whether its work is done. `key` is a task id, and connects repeated calls
+    of one task. A driver that can do more also inherits `Machines`, `Owner` or `Revertible`.
+    """
 
     @abstractmethod
-    async def process(self, node: Node) -> ProcessSeen | None:
-        """Return the node's living process, or None. It also finds an engine that a person has started."""
-
     async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> ProcessSeen:
         """Start the engine unless it runs. It never starts twice, even after a crash. Does not wait for HTTP.
 
         `bootstrap`: names of the initial masters, only for the first start of a cluster.
         """
-        self.refuse()
-
-    async def stop(self, node: Node, *, timeout_s: float) -> Stopped:
-        """Send SIGTERM and wait up to `timeout_s`. If the process still lives, send SIGKILL and wait 10 s more."""
-        self.refuse()
 
     @abstractmethod
-    async def log_tail(self, node: Node, lines: int = 40) -> tuple[str, ...]:
-        """Return the last lines that the engine has logged or printed, oldest first. May be empty."""
+    async def stop(self, node: Node, *, timeout_s: float) -> Stopped:
+        """Send SIGTERM and wait up to `timeout_s`. If the process still lives, send SIGKILL and wait 10 s more."""
 
-    # an upgrade or a replacement of a stopped node
-
+    @abstractmethod
     async def backup(self, node: Node, *, key: str) -> Backup:
         """Back up the node's configuration and its list of plugins, once per key. Later calls return the same backup.
 
         If someone changes the configuration before `restore` has rebuilt it, a later call updates the backup.
         """
-        self.refuse()
 
+    @abstractmethod
     async def current_image(self, node: Node) -> str | None:
         """Return the id of the image that the node's engine comes from. None if the node has no engine."""
-        self.refuse()
 
+    @abstractmethod
     async def switch(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
         """Give the stopped node the engine of this image, by one atomic rename. `fresh_data`: and an empty data folder.
 
         The old data stays on the host until `discard`. Returns False if an earlier call has done all this. Raises
         DriverError while the node runs.
         """
-        self.refuse()
 
+    @abstractmethod
     async def restore(self, node: Node, image: Image, *, key: str, zone: str | None = None) -> Restored:
         """Rebuild the node's configuration for the image, from its defaults and the backup of this key.
 
         If someone has changed the configuration since the backup, this first updates the backup. `zone`: the node's new
         zone, or None to keep the configured one.
         """
-        self.refuse()
 
+    @abstractmethod
     async def plugins(self, node: Node) -> tuple[PluginSeen, ...]:
         """Return the plugins of the node's present engine, sorted by name."""
-        self.refuse()
+
+    @abstractmethod
+    async def run_script(
+        self, node: Node, script: bytes, *, key: str, environment: Mapping[str, str], timeout_s: float
+    ) -> Ended:
+        """Run an operator's script on the host of the node, never as root unless Shardlift logs in as root.
+
+        It runs once per key. After a failure, the next call runs it again.
+        """
 
     @abstractmethod
     async def discard(self, node: Node, *, key: str) -> None:
-        """Delete the old data that `switch` and `hand_over` with this key have kept."""
+        """Delete the old data and the script that calls with this key have kept. The node is done."""
 
-    @abstractmethod
-    async def tidy(self, *, key: str, hosts: Collection[str] = ()) -> None:
-        """Remove all that calls with this key have left on the hosts. The task has ended.
 
-        `hosts`: addresses of hosts to which nodes have moved, or should have moved.
-        """
-
-    # a node that moves to another host
-
-    async def survey(self, node: Node, host: str) -> NewHost:
-        """Return what the node would find on another host. Raises DriverError if it cannot move there."""
-        self.refuse()
+class Machines(Driver):
+    """Nodes on machines of their own. These reboot, and a node can move to another one."""
 
     async def preview_move(self, node: Node, host: NewHost, *, zone: str | None) -> Mapping[str, tuple[str, ...]]:
         """Return what a move would change in people's files: diffs without passwords, by node.
@@ -215,55 +217,43 @@ class Driver(ABC):
         """
         return {}
 
+    @abstractmethod
     async def move_in(self, node: Node, host: NewHost, *, key: str, zone: str | None, rehearse: bool) -> None:
         """Make the other host ready: release, plugins, configuration, keystore and certificates. The node stays here.
 
         If something has changed since the last call, or to `rehearse`, a copy of the node starts there, cut off from
         everything. Raises DriverError if it does not start.
         """
-        self.refuse()
 
+    @abstractmethod
     async def follow_move(self, node: Node, host: NewHost, *, key: str) -> tuple[str, ...]:
         """Write the new address into the configuration of all other nodes. Return the diffs."""
-        self.refuse()
 
+    @abstractmethod
     async def set_enabled(self, node: Node, *, key: str, enabled: bool) -> None:
         """Say whether the node lives at this address from now on, and so starts with this host."""
-        self.refuse()
 
-    # what an operator wants done while a node is away
-
-    async def run_script(
-        self, node: Node, script: bytes, *, key: str, environment: Mapping[str, str], timeout_s: float
-    ) -> Ended:
-        """Run an operator's script on the host of the node, never as root unless Shardlift logs in as root.
-
-        It runs once per key. After a failure, the next call runs it again.
-        """
-        self.refuse()
-
-    async def forget_script(self, node: Node, *, key: str) -> None:
-        """Remove what `run_script` with this key has left on the host."""
-        self.refuse()
-
+    @abstractmethod
     async def reboot_problem(self, nodes: Collection[Node]) -> str | None:
         """Return why the hosts of these nodes must not reboot one by one, None if they may."""
-        return self.refusal
 
+    @abstractmethod
     async def reboot(self, node: Node, *, key: str, timeout_s: float) -> None:
         """Reboot the host of the stopped node, once per key, and wait until it is back. The node stays down."""
-        self.refuse()
 
-    # nodes that Shardlift adds
 
+class Owner(Driver):
+    """Nodes that Shardlift has created. So it adds others, and gives them other disks."""
+
+    @abstractmethod
     async def allocate(self, count: int, taken: frozenset[str]) -> tuple[tuple[str, int, int], ...]:
         """Return (address, HTTP port, transport port) for each new node. No address is in `taken`."""
-        self.refuse()
 
+    @abstractmethod
     async def create(self, node: Node, image: Image, *, seeds: tuple[Node, ...], heap_mib: int) -> None:
         """Create the node's files: configuration, data, logs, engine link. `seeds` are all nodes of its cluster."""
-        self.refuse()
 
+    @abstractmethod
     async def hand_over(self, source: Node, target: Node, *, key: str) -> bool:
         """Give the data of `source` to `target`. Both are stopped, and `switch` with `fresh_data` has emptied `target`.
 
@@ -271,23 +261,22 @@ class Driver(ABC):
         done it. Raises DriverError while either node runs, or if `switch` has not emptied `target`. If someone has
         started `target` since, its new data also stays on the host until `discard`.
         """
-        self.refuse()
 
+    @abstractmethod
     async def snapshot_folder(self, node: Node) -> str:
         """Return the folder that all nodes of the cluster share for snapshots. Creates it if it is missing."""
-        self.refuse()
 
+    @abstractmethod
     async def delete(self, node: Node) -> None:
         """Stop the node if it runs, and delete all its files."""
-        self.refuse()
 
 
 class CannotRevertError(DriverError):
     """The old engine cannot be had, or did not start before. The node has all files that it had."""
 
 
-class Revertible(ABC):
-    """What a driver inherits if it can give a node its old engine again."""
+class Revertible(Driver):
+    """Hosts that can give a node its old engine again."""
 
     @abstractmethod
     async def revert(self, node: Node, *, key: str) -> str:
@@ -295,3 +284,13 @@ class Revertible(ABC):
 
         Return the engine's name and version, such as `opensearch:2.19.4`. Raises CannotRevertError.
         """
+
+
+_Able = TypeVar("_Able", bound=Hosts)
+
+
+def able(hosts: Hosts, ability: Callable[[], _Able], to: str) -> _Able:
+    """Return the hosts, which must have this ability. Raises DriverError. `to`: what it is needed for."""
+    if not isinstance(hosts, cast("type", ability)):  # mypy accepts no abstract class as `type[_Able]`
+        raise DriverError(f"Shardlift cannot {to} on the hosts of this cluster", remedy="do it there yourself")
+    return cast("_Able", hosts)

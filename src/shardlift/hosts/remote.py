@@ -1,470 +1,127 @@
-"""The hosts of an adopted cluster, reached over SSH. Each node is a systemd unit, from a Debian package or an archive.
-
-The host agent does all work there. Each of its operations may run twice. So after a lost connection, Shardlift asks
-again for a while, and never guesses what has happened.
-"""
-
-# ruff: noqa: ARG002  # the protocol names the arguments
+"""The hosts of an adopted cluster, over SSH. `units` upgrades their nodes; here, hosts reboot and nodes move."""
 
 from __future__ import annotations
 
 import asyncio
-import hashlib
-from collections import defaultdict
-from collections.abc import Awaitable, Callable, Collection, Mapping
+import io
+import tarfile
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import partial
-from pathlib import Path
-from typing import TypeVar
 
-from shardlift.errors import DriverError, NotFoundError
-from shardlift.hosts import relocation
-from shardlift.hosts.agent import PART_BYTES, EngineFound, HostAgent, JobState, UnitProcess, UnitState
+from shardlift.errors import DriverError
+from shardlift.hosts.agent import SpareSeen
 from shardlift.hosts.change import Change
-from shardlift.hosts.jvm_options import OPTIONS, translate_jvm_options
-from shardlift.hosts.moved_settings import without_bootstrap
-from shardlift.hosts.protocol import (
-    Backup,
-    CannotRevertError,
-    Completed,
-    Driver,
-    Host,
-    HostUnreachableError,
-    ProcessSeen,
-    Restored,
-    Revertible,
-    Stopped,
-)
-from shardlift.hosts.scripts import forget_script, run_script
-from shardlift.hosts.translate import Release, translate_settings
-from shardlift.hosts.yaml_settings import SettingsFile
-from shardlift.images.archive import digest
-from shardlift.images.catalogue import Catalogue
-from shardlift.images.store import ImageStore
-from shardlift.model import EngineKind, HostReport, Image, NewHost, Node, PluginSeen, Rehearsal, Version
-from shardlift.program import Ended
+from shardlift.hosts.moved_settings import covers, moved_settings, with_names
+from shardlift.hosts.node_agent import now_s
+from shardlift.hosts.protocol import HostUnreachableError, Machines
+from shardlift.hosts.units import Units
+from shardlift.model import NewHost, Node
 
-T = TypeVar("T")
-
-_HOSTS_AT_ONCE = 20
-_SILENT_S = 60.0  # a virtual machine reboots in half a minute
 _PAUSE_S = 2.0
-_LOOK_S = 0.3
-_BEGUN_S = 20.0  # from the request to start until systemd has a process
-_PREPARED_S = 900.0  # the same, while commands of ExecStartPre= run
-_ENDED = (UnitState.STOPPED, UnitState.FAILED)
-_KILLED_S = 10.0
-_INSTALLED_S = 1800.0
-_REBOOTS_MAX = 2  # during one installation
-_REVERT_STOP_S = 60.0  # the node has failed already, and is in no cluster
-_DEFAULTS = (OPTIONS, "log4j2.properties")
-_RELEASES = frozenset({"deb", "rpm", "tar"})
-_PROPOSED = (".dpkg-dist", ".rpmnew")
+_HOSTS_FILE = "unicast_hosts.txt"  # the engine reads it again while it runs
 
 
-@dataclass(frozen=True, slots=True)
-class NodeProcess:
-    """Where a node runs, as it reports itself: its address, and its process id there."""
-
-    address: str
-    pid: int
+def at(node: Node, address: str) -> Node:
+    """Return the node as if it had this address."""
+    return replace(node, address=address)
 
 
-async def find_engines(
-    nodes: Mapping[str, NodeProcess], agent_of: Callable[[str], HostAgent]
-) -> Mapping[str, EngineFound]:
-    """Return how each node is installed, by its name. `agent_of`: the agent of the host with this address."""
-    free = asyncio.Semaphore(_HOSTS_AT_ONCE)
-
-    async def find(node: NodeProcess) -> EngineFound:
-        async with free:
-            return await agent_of(node.address).find(node.pid)
-
-    return dict(zip(nodes, await asyncio.gather(*map(find, nodes.values())), strict=True))
-
-
-class RemoteHosts(Driver, Revertible):
-    """The nodes of one cluster. `units`: the systemd unit of each node, by its name.
-
-    `agent_of` returns the agent of the host with this address.
-    """
-
-    refusal = "Shardlift has adopted this cluster, and adds no nodes to it"
-    inspects = True
-
-    def __init__(
-        self,
-        nodes: Collection[Node],
-        units: Mapping[str, str],
-        agent_of: Callable[[str], HostAgent],
-        catalogue: Catalogue,
-        images: ImageStore,
-    ) -> None:
-        self._nodes = tuple(nodes)
-        self._hosts = {node.address: node for node in nodes}
-        self._units = units
-        self.agent_of = agent_of
-        self._catalogue = catalogue
-        self._images = images
-
-    async def inspect(self, nodes: Collection[Node], rehearse: Image | None = None) -> Mapping[str, HostReport]:
-        """Inspect all hosts at once. Nodes that share a host have their rehearsals in turn."""
-        free, turns = asyncio.Semaphore(_HOSTS_AT_ONCE), defaultdict[str, asyncio.Lock](asyncio.Lock)
-
-        async def on(node: Node) -> HostReport:
-            async with free:
-                seen = await self.agent_of(node.address).inspect(self.unit(node))
-                report = replace(seen, sendable=self._images.extras.all(str(self.release(node).engine)))
-                if rehearse is None or report.installed.version == str(rehearse.version):
-                    return report
-                async with turns[node.address]:
-                    return replace(report, rehearsal=await self._rehearse(node, report, rehearse))
-
-        names = [node.name for node in nodes]
-        return dict(zip(names, await asyncio.gather(*map(on, nodes)), strict=True))
-
-    async def _rehearse(self, node: Node, report: HostReport, image: Image) -> Rehearsal:
-        """Start a copy of the node with the image and with the files that Shardlift would give it."""
-        unit, package = self.unit(node), str(image.engine)
-        edited = (OPTIONS,) if f"{report.config}/{OPTIONS}" in report.edited else ()
-        keeps = _DEFAULTS if report.installed.kind == "archive" else edited
-        try:
-            changes = await self._changes(node, image, keeps)
-        except HostUnreachableError:
-            raise
-        except DriverError as error:  # only a person can decide what the file should say
-            return Rehearsal(starts=False, cause=f"{error.message}; {error.remedy}")
-        files = {name: change.content for name, change in changes.items()}
-        ended = await self.ask(node, lambda agent: agent.rehearse(unit, package, str(image.version), files))
-        if ended.starts is False:
-            present = report.installed.version
-            again = await self.ask(node, lambda agent: agent.rehearse(unit, package, present, {}))
-            ended = replace(ended, restarts=again.starts)
-        return replace(
-            ended,
-            changes=tuple(note for change in changes.values() for note in change.notes),
-            diffs=tuple(change.diff for change in changes.values() if change.diff),
-        )
-
-    async def _changes(self, node: Node, image: Image, keeps: Collection[str]) -> dict[str, Change]:
-        """Return the files that the node needs for the image, by their names, without those that stay.
-
-        The rehearsal and the upgrade both use this. A file that fits already does not change again. `keeps`: the files
-        with defaults that no package manager replaces.
-        """
-        source, settings = self.release(node), f"{image.engine}.yml"
-        changes: dict[str, Change] = {}
-        for name in (settings, *keeps):
-            own = await self.read(node, name)
-            if own is None:
-                continue
-            if name == settings:
-                change = await asyncio.to_thread(translate_settings, own, source, _release(image))
-            else:
-                change = await self._with_defaults(node, image, name, own)
-            changes |= {name: change} if change.content != own else {}
-        return changes
-
-    async def _with_defaults(self, node: Node, image: Image, name: str, own: bytes) -> Change:
-        """Return the file with the defaults of the image, and with all that people have changed."""
-        source = self.release(node)
-        old, new = await self._packaged(node, source.version, name), await self._packaged(node, image.version, name)
-        if new is not None and own == old:
-            return Change(new, "", ())  # as any package manager does, without a word
-        if new is None or name != OPTIONS:
-            return Change(own, "", ())
-        return await self._for_java(
-            node, image, partial(translate_jvm_options, own, new, old=source if old is None else old)
-        )
-
-    async def _for_java(self, node: Node, image: Image, fit: Callable[[int], Change]) -> Change:
-        """Return the change for the Java that will run the node. Asks the host only if this makes a difference."""
-        oldest, newest = fit(image.java_min), fit(image.java_max)
-        if oldest == newest:
-            return newest
-        return fit(_java(await self.ask(node, lambda agent: agent.inspect(self.unit(node))), image))
-
-    async def _packaged(self, node: Node, version: Version, name: str) -> bytes | None:
-        unit, package = self.unit(node), str(self.release(node).engine)
-        return await self.ask(node, lambda agent: agent.packaged(unit, package, str(version), name))
-
-    async def prepare(self, image: Image) -> None:
-        """Bring the release and the plugins to all hosts, so that nothing can be missing after a node has stopped.
-
-        Packages come from the host's own source, or else from here.
-        """
-        package, version = str(image.engine), str(image.version)
-
-        async def bring(node: Node) -> None:
-            if self._has(node, image):
-                return
-            unit = self.unit(node)
-            installed = await self.ask(node, lambda agent: agent.installed(unit))
-            there = await self.ask(node, lambda agent: agent.staged(package, version))
-            plugins = await self.ask(node, lambda agent: agent.plugins(unit))
-            names = {plugin.name for plugin in plugins} - there
-            files = {name: self._images.extras.find(image.reference, name) for name in names}
-            if not there & _RELEASES:
-                if installed.kind == "archive":
-                    files["tar"] = await asyncio.to_thread(self._images.tar, image)
-                else:
-                    await self.stage(node, installed.kind, package, version)
-            for name, path in files.items():
-                if path is not None:
-                    await self._send(node, (package, version, name), path)
-
-        await self._on_each(bring)
-
-    async def stage(self, node: Node, kind: str, package: str, version: str) -> None:
-        """Let the host download the package. If it cannot, send the one that people have given to Shardlift."""
-        try:
-            await self.ask(node, lambda agent: agent.stage(package, version))
-        except HostUnreachableError:
-            raise
-        except DriverError:
-            path = self._images.extras.find(f"{package}:{version}", kind)
-            if path is None:
-                raise
-            await self._send(node, (package, version, kind), path)
-
-    async def _send(self, node: Node, file: tuple[str, str, str], path: Path) -> None:
-        """Send a file in parts. After a lost connection, the present part is sent again.
-
-        `file`: package, version and name, as the host agent knows it.
-        """
-        part = 0
-        with path.open("rb") as source:
-            while content := await asyncio.to_thread(source.read, PART_BYTES):
-                await self.ask(node, partial(_receive, file, part, content))
-                part += 1
-        sha256 = await asyncio.to_thread(digest, path)
-        await self.ask(node, lambda agent: agent.received(*file, sha256))
-
-    async def image_ready(self, image: Image, node: Node | None = None) -> bool:
-        async def ready(node: Node) -> bool:
-            staged = await self.ask(node, lambda agent: agent.staged(str(image.engine), str(image.version)))
-            return self._has(node, image) or bool(staged & _RELEASES)
-
-        return all(await self._on_each(ready) if node is None else [await ready(node)])
-
-    async def process(self, node: Node) -> ProcessSeen | None:
-        return _process(await self._look(node))
-
-    async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> ProcessSeen:
-        unit = self.unit(node)
-        if (seen := await self.process(node)) is not None:
-            return seen
-        await self.ask(node, lambda agent: agent.start(unit))
-        begun_s = _now_s()
-        while True:
-            look = await self._look(node)
-            if (seen := _process(look)) is not None:
-                return seen
-            prepares = look.state is UnitState.STARTING and look.result == "success"
-            if look.state is UnitState.FAILED or _now_s() > begun_s + (_PREPARED_S if prepares else _BEGUN_S):
-                raise DriverError(
-                    f"{unit} does not start on {node.name}: systemd reports {look.state}, {look.result}",
-                    remedy=f"run `journalctl -u {unit}` there, remove the cause, then retry",
-                )
-            await asyncio.sleep(_LOOK_S)
-
-    async def stop(self, node: Node, *, timeout_s: float) -> Stopped:
-        unit, begun_s = self.unit(node), _now_s()
-        already = (await self._look(node)).state in _ENDED
-        killed = not await self._end(node, lambda agent: agent.stop(unit), timeout_s)
-        if killed and not await self._end(node, lambda agent: agent.kill(unit), _KILLED_S):
-            raise DriverError(
-                f"{unit} on {node.name} still runs after SIGKILL",
-                remedy=f"run `systemctl status {unit}` there, then retry",
-            )
-        return Stopped(already=already and not killed, killed=killed, took_s=_now_s() - begun_s)
-
-    async def _end(self, node: Node, end: Callable[[HostAgent], Awaitable[None]], timeout_s: float) -> bool:
-        """End the engine, and return whether it has ended in time. From then on, only `start` starts it again.
-
-        So this also asks the agent if the engine has ended before. A unit without a process may be about to start one.
-        """
-        until_s = _now_s() + timeout_s
-        await self.ask(node, end)
-        while (await self._look(node)).state not in _ENDED:
-            if _now_s() > until_s:
-                return False
-            await asyncio.sleep(_LOOK_S)
-        return True
-
-    async def backup(self, node: Node, *, key: str) -> Backup:
-        """Back up the files. Raises DriverError if the engine would not start again with its settings."""
-        settings = f"{self.release(node).engine}.yml"
-        if (own := await self.read(node, settings)) is not None:
-            await asyncio.to_thread(SettingsFile, own, settings)
-        saved = await self.ask(node, lambda agent: agent.backup(key, self.unit(node)))
-        digest = hashlib.sha256(repr(saved.files).encode()).hexdigest()
-        return Backup(digest, tuple(name for name, _ in saved.files), saved.plugins)
-
-    async def current_image(self, node: Node) -> str | None:
-        installed = await self.ask(node, lambda agent: agent.installed(self.unit(node)))
-        if installed.state != "installed":
-            return None
-        reference = f"{installed.package}:{installed.version}"
-        try:
-            return self._catalogue.find(reference).id
-        except NotFoundError:  # the catalogue need not know what a host has
-            return reference
-
-    async def switch(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
-        """Install the staged package, unless the node has this release already."""
-        if fresh_data:
-            await self.ask(node, lambda agent: agent.empty(key, self.unit(node)))
-        if self._has(node, image):
-            return fresh_data
-        before = await self.current_image(node)
-        await self._install(node, str(image.engine), str(image.version), key)
-        return before != image.id
-
-    async def _install(self, node: Node, package: str, version: str, key: str) -> None:
-        """Install a version that is on the host, and wait for the end. After a reboot, begin again."""
-        install = partial(_install, key, self.unit(node), package, version)
-        await self.ask(node, install)
-        until_s, interrupted = _now_s() + _INSTALLED_S, 0
-        while True:
-            seen = await self.ask(node, lambda agent: agent.installing(key))
-            if seen.state is JobState.DONE:
-                return
-            if seen.state is JobState.INTERRUPTED and interrupted < _REBOOTS_MAX:
-                interrupted += 1
-                await self.ask(node, install)
-                continue
-            if seen.state is not JobState.RUNNING or _now_s() > until_s:
-                raise DriverError(
-                    f"{package}:{version} is not installed on {node.name}: {seen.failure or seen.state}",
-                    remedy=seen.remedy or "retry: Shardlift repeats the installation, and repairs the package",
-                )
-            await asyncio.sleep(_LOOK_S)
-
-    async def restore(self, node: Node, image: Image, *, key: str, zone: str | None = None) -> Restored:
-        """Change what the target refuses in files that people have edited. The package has replaced all others.
-
-        Until this ends, nothing can start the engine.
-        """
-        try:
-            changes = await self._restored(node, image, key)
-        finally:  # also if only a person can decide what a file should say, because that person must start the engine
-            proposed = await self.ask(node, lambda agent: agent.finish(key, self.unit(node)))
-        kept = tuple(name.removesuffix(end) for name in proposed for end in _PROPOSED if name.endswith(end))
-        return Restored(
-            already=False,
-            translated=tuple(note for change in changes for note in change.notes),
-            kept=kept,
-            diffs=tuple(change.diff for change in changes if change.diff),
-        )
-
-    async def _restored(self, node: Node, image: Image, key: str) -> list[Change]:
-        """Write all files that need a change, and return the changes."""
-        unit = self.unit(node)
-        if self._has(node, image):
-            return await self._restored_empty(node, image, key)
-        keeps: tuple[str, ...] = _DEFAULTS
-        if (await self.ask(node, lambda agent: agent.installed(unit))).kind != "archive":
-            # The package manager has replaced this file, unless people had edited it. The package may append lines.
-            saved = await self.ask(node, lambda agent: agent.saved(key, unit, OPTIONS))
-            present = await self.read(node, OPTIONS)
-            keeps = (OPTIONS,) if saved and present and present.startswith(saved) else ()
-        changes = await self._changes(node, image, keeps)
-        for name, change in changes.items():
-            await self.ask(node, partial(_write, key, unit, name, change.content))
-        return list(changes.values())
-
-    async def _restored_empty(self, node: Node, image: Image, key: str) -> list[Change]:
-        """Return the change of the settings of a node that returns empty, with the release that it had."""
-        unit, file = self.unit(node), f"{image.engine}.yml"
-        change = without_bootstrap(await self.read(node, file) or b"", file)
-        if change.diff:
-            await self.ask(node, partial(_write, key, unit, file, change.content))
-        return [change] if change.diff else []
-
-    async def revert(self, node: Node, *, key: str) -> str:
-        """Install the old version again, with the files from before. The node keeps its data."""
-        release, unit = self.release(node), self.unit(node)
-        package, version = str(release.engine), str(release.version)
-        installed = await self.ask(node, lambda agent: agent.installed(unit))
-        try:
-            if installed.kind != "archive":  # its old folder is still there
-                await self.stage(node, installed.kind, package, version)
-        except HostUnreachableError:
-            raise
-        except DriverError as error:
-            raise CannotRevertError(error.message, remedy=error.remedy) from None
-        if not await self.ask(node, lambda agent: agent.revert(key, unit)):
-            raise CannotRevertError("it did not start before either")
-        await self.stop(node, timeout_s=_REVERT_STOP_S)
-        await self._install(node, package, version, key)
-        await self.start(node)
-        return f"{package}:{version}"
-
-    def _has(self, node: Node, image: Image) -> bool:
-        """Whether the node has run this very release before. Then no package has to change."""
-        return self.release(node) == _release(image)
-
-    def release(self, node: Node) -> Release:
-        """Return the release that the node ran before. Without an image, its id is `engine:version`."""
-        try:
-            return _release(self._catalogue.find(node.image_id))
-        except NotFoundError:
-            engine, _, version = node.image_id.partition(":")
-            return Release(EngineKind(engine), Version.parse(version), secured=True)
-
-    async def plugins(self, node: Node) -> tuple[PluginSeen, ...]:
-        return await self.ask(node, lambda agent: agent.plugins(self.unit(node)))
-
-    async def discard(self, node: Node, *, key: str) -> None:
-        await self.ask(node, lambda agent: agent.discard(key, self.unit(node)))
-
-    async def tidy(self, *, key: str, hosts: Collection[str] = ()) -> None:
-        await self._on_all(lambda agent: agent.tidy(key))
-        for address in {*hosts} - {*self._hosts}:
-            with suppress(HostUnreachableError):  # it may be gone for ever; until it is tidy, no engine starts there
-                await self.agent_of(address).tidy(key)
+class RemoteHosts(Units, Machines):
+    """If a node moves, its old host keeps all that it has, so the node can go back there."""
 
     async def survey(self, node: Node, host: str) -> NewHost:
-        return await relocation.survey(self, node, self._others(node), host)
+        """Ask a spare host. Raises DriverError if the node cannot move there."""
+        model = await self._model(node)
+        unit, release = self.unit(model), self.release(node)
+        if (await self.agent(model).installed(unit)).kind == "archive":
+            raise DriverError(
+                f"the engine of {node.name} comes from an archive, and Shardlift brings only packages to another host",
+                remedy="prepare the host yourself, and use --by-hand",
+            )
+        (folder, *_) = await self.agent(model).data_folders(unit)
+        found = await self.agent_of(host).survey(model.address, folder)  # once: people wait for the answer
+        if problem := _unfit(found, str(release.engine), str(release.version)):
+            raise DriverError(f"{node.name} cannot move to {host}: {problem[0]}", remedy=problem[1])
+        if found.address != host:  # from now on, Shardlift connects there by the address
+            await self.agent_of(found.address).survey(model.address, folder)
+        return NewHost(host, node.address, found.address, found.free_bytes, "" if model is node else model.name)
+
+    async def _model(self, node: Node) -> Node:
+        """Return the node itself. If its host or its installation is lost, return one that works alike."""
+        problem: DriverError | None = None
+        for one in (node, *sorted(self._others(node), key=lambda other: other.roles != node.roles)):
+            try:
+                await self.agent_of(one.address).installed(self.unit(one))
+            except DriverError as error:
+                problem = problem or error
+            else:
+                return one
+        assert problem is not None, "there is at least one node"
+        raise problem
 
     async def preview_move(self, node: Node, host: NewHost, *, zone: str | None) -> Mapping[str, tuple[str, ...]]:
-        return await relocation.preview(self, node, self._others(node), host, zone=zone)
+        """Return the diffs by node. Raises DriverError if a certificate does not cover the new address."""
+        move = await _Move.read(self, node, self._others(node), host)
+        report = await self.agent(move.model).inspect(self.unit(move.model))
+        there = dict(move.new.certified)
+        for file, certified in report.certified:
+            known = frozenset(there.get(file, certified))
+            if covers(frozenset(certified), move.model.address) and not covers(known, host.address):
+                raise DriverError(
+                    f"{file} of {move.model.name} is valid for {move.model.address}, and not for {host.address}",
+                    remedy=f"make a certificate for {host.address}, and put it and its key at the same place on "
+                    f"{host.name}: Shardlift keeps those that are there",
+                )
+        changes: dict[str, tuple[Change, ...]] = {node.name: (await move.own_change(zone),)}
+        changes |= {one.name: await _changes(self, one, move.names) for one in self._others(node)}
+        return {name: tuple(one.diff for one in made if one.diff) for name, made in changes.items()}
 
     async def move_in(self, node: Node, host: NewHost, *, key: str, zone: str | None, rehearse: bool) -> None:
-        await relocation.move_in(self, node, self._others(node), host, key=key, zone=zone, rehearse=rehearse)
+        move, unit, there = (
+            await _Move.read(self, node, self._others(node), host),
+            self.unit(node),
+            at(node, host.address),
+        )
+        model, model_unit = move.model, self.unit(move.model)
+        package, version = str(self.release(node).engine), str(self.release(node).version)
+        installed = await self.agent(model).installed(model_unit)
+        await self.agent(model).backup(key, model_unit)
+        parcel = await self.agent(model).pack(key, model_unit)
+        await self.stage(there, installed.kind, package, version)
+        parcel = with_file(parcel, f"{package}.yml", (await move.own_change(zone)).content)
+        changed = await self.agent(there).settle(key, unit, package, version, parcel)
+        if not changed and not rehearse:
+            return
+        rehearsal = await self.agent(there).rehearse(unit, package, version, {})
+        if rehearsal.starts is False:
+            raise DriverError(
+                f"a copy of {node.name} does not start on {host.name}: {rehearsal.cause}",
+                remedy=f"remove the cause on {host.name}, then retry",
+            )
 
     async def follow_move(self, node: Node, host: NewHost, *, key: str) -> tuple[str, ...]:
-        return tuple(await relocation.follow(self, node, self._others(node), host, key=key))
+        move, diffs = await _Move.read(self, node, self._others(node), host), []
+        for one in self._others(node):
+            for change, file in zip(await _changes(self, one, move.names), _files(self, one), strict=True):
+                if change.diff:
+                    await self.agent(one).backup(key, self.unit(one))
+                    await self.agent(one).write(key, self.unit(one), file, change.content)
+                    diffs.append(change.diff)
+        return tuple(diffs)
 
     async def set_enabled(self, node: Node, *, key: str, enabled: bool) -> None:
-        await self.ask(node, lambda agent: agent.set_enabled(key, self.unit(node), enabled=enabled))
-
-    def _others(self, node: Node) -> tuple[Node, ...]:
-        return tuple(one for one in self._nodes if one.name != node.name)
-
-    async def run_script(
-        self, node: Node, script: bytes, *, key: str, environment: Mapping[str, str], timeout_s: float
-    ) -> Ended:
-        ask = partial(self._as_user, node)
-        return await run_script(ask, node.name, script, key=key, environment=environment, timeout_s=timeout_s)
-
-    async def forget_script(self, node: Node, *, key: str) -> None:
-        await forget_script(partial(self._as_user, node), key)
-
-    async def _as_user(self, node: Node, work: Callable[[Host], Awaitable[Completed]]) -> Completed:
-        return await self.ask(node, lambda agent: work(agent.host))
+        await self.agent(node).set_enabled(key, self.unit(node), enabled=enabled)
 
     async def reboot_problem(self, nodes: Collection[Node]) -> str | None:
         for node in nodes:
-            if others := await self.ask(node, partial(_neighbours, self.unit(node))):
+            if others := await self.agent(node).neighbours(self.unit(node)):
                 return f"other engines run on the host of {node.name}: {', '.join(others)}"
         return None
 
     async def reboot(self, node: Node, *, key: str, timeout_s: float) -> None:
-        unit, until_s = self.unit(node), _now_s() + timeout_s
-        while _now_s() < until_s:
+        unit, until_s = self.unit(node), now_s() + timeout_s
+        while now_s() < until_s:
             with suppress(HostUnreachableError):
                 if await self.agent_of(node.address).reboot(key, unit):
                     return
@@ -474,84 +131,94 @@ class RemoteHosts(Driver, Revertible):
             remedy="see its console, and bring it back; then retry",
         )
 
-    async def log_tail(self, node: Node, lines: int = 40) -> tuple[str, ...]:
-        return await self.ask(node, lambda agent: agent.log(self.unit(node), lines))
-
-    async def _look(self, node: Node) -> UnitProcess:
-        return await self.ask(node, lambda agent: agent.process(self.unit(node)))
-
-    def unit(self, node: Node) -> str:
-        if node.name not in self._units:
-            raise DriverError(
-                f"Shardlift does not know the systemd unit of {node.name}",
-                remedy="run `shardlift cluster adopt` again, with --ssh",
-            )
-        return self._units[node.name]
-
-    async def _on_all(self, work: Callable[[HostAgent], Awaitable[T]]) -> list[T]:
-        """Do the work on each host once, on some at the same time."""
-        return await self._on_each(lambda node: self.ask(node, work))
-
-    async def _on_each(self, work: Callable[[Node], Awaitable[T]]) -> list[T]:
-        """Do the work for one node of each host, on some hosts at the same time."""
-        free = asyncio.Semaphore(_HOSTS_AT_ONCE)
-
-        async def on(node: Node) -> T:
-            async with free:
-                return await work(node)
-
-        return await asyncio.gather(*map(on, self._hosts.values()))
-
-    async def read(self, node: Node, name: str) -> bytes | None:
-        """Return a configuration file of the node, None if it does not exist."""
-        return await self.ask(node, lambda agent: agent.read(self.unit(node), name))
-
-    async def ask(self, node: Node, work: Callable[[HostAgent], Awaitable[T]]) -> T:
-        """Do the work on the node's host. Does it again while the host is silent, up to a minute."""
-        until_s = _now_s() + _SILENT_S
-        while True:
-            try:
-                return await work(self.agent_of(node.address))
-            except HostUnreachableError:
-                if _now_s() > until_s:
-                    raise
-            await asyncio.sleep(_PAUSE_S)
+    def _others(self, node: Node) -> tuple[Node, ...]:
+        return tuple(one for one in self._nodes if one.name != node.name)
 
 
-async def _receive(file: tuple[str, str, str], part: int, content: bytes, agent: HostAgent) -> None:
-    await agent.receive(*file, part, content)
+def _unfit(found: SpareSeen, package: str, version: str) -> tuple[str, str] | None:
+    """Return why no node can move to the host, and the remedy."""
+    if found.engines:
+        return f"an engine runs there already ({', '.join(found.engines)})", "choose a host without one"
+    if not found.address:
+        return "it has no way to the other nodes", "install iproute2 there, and check its network"
+    others = [f"{name} {number}" for name, number in found.packages if (name, number) != (package, version)]
+    if others:
+        return f"it has {', '.join(others)}, and the node runs {package} {version}", "remove that package there"
+    return None
 
 
-async def _neighbours(unit: str, agent: HostAgent) -> tuple[str, ...]:
-    return await agent.neighbours(unit)
+@dataclass(frozen=True, slots=True)
+class _Move:
+    """A move, and what both hosts say of themselves.
 
-
-async def _install(key: str, unit: str, package: str, version: str, agent: HostAgent) -> None:
-    await agent.install(key, unit, package, version)
-
-
-async def _write(key: str, unit: str, name: str, content: bytes, agent: HostAgent) -> None:
-    await agent.write(key, unit, name, content)
-
-
-def _now_s() -> float:
-    return asyncio.get_running_loop().time()
-
-
-def _release(image: Image) -> Release:
-    return Release(image.engine, image.version, secured=True)
-
-
-def _java(report: HostReport, image: Image) -> int:
-    """Return the feature release that will run the node: the host's own Java, or the newest that the image runs on.
-
-    If the engine brings its own Java, the answer is the same before and after the installation.
+    `model`: where the configuration comes from, which is the node itself unless its host is dead. `names`: the new
+    address and names of the host, by the old ones.
     """
-    if report.java.startswith(f"{report.home}/jdk/"):
-        return image.java_max
-    release = report.java_version.removeprefix("1.").partition(".")[0]
-    return int(release) if release.isdecimal() else image.java_max
+
+    hosts: Units
+    node: Node
+    model: Node
+    host: NewHost
+    new: SpareSeen
+    names: Mapping[str, str]
+
+    @classmethod
+    async def read(cls, hosts: Units, node: Node, others: tuple[Node, ...], host: NewHost) -> _Move:
+        new = await hosts.agent(at(node, host.address)).survey(host.source, "/")
+        names = {host.source: host.address}
+        if host.model:
+            return cls(hosts, node, next(one for one in others if one.name == host.model), host, new, names)
+        with suppress(HostUnreachableError):  # it may have died since its node has moved
+            old = await hosts.agent_of(host.source).survey(host.address, "/")
+            names |= {name: to for name, to in zip(old.names, new.names, strict=False) if name not in {to, "localhost"}}
+        return cls(hosts, node, at(node, host.source), host, new, names)
+
+    async def own_change(self, zone: str | None) -> Change:
+        """Return the settings of the node on its new host. `zone`: its new one, or None if it stays."""
+        file, model = f"{self.hosts.release(self.node).engine}.yml", self.model
+        own = await self.hosts.read(model, file) or b""
+        mine = {model.address: self.host.address} if self.host.model else self.names
+        zones = (model.zone, zone or self.node.zone)
+        values = (zones, (model.name, self.node.name))
+        return moved_settings(own, file, self.names, own_names=mine, values=values)
 
 
-def _process(look: UnitProcess) -> ProcessSeen | None:
-    return ProcessSeen(look.pid, look.started_at_s or 0) if look.pid else None
+def _files(hosts: Units, node: Node) -> tuple[str, str]:
+    return f"{hosts.release(node).engine}.yml", _HOSTS_FILE
+
+
+async def _changes(hosts: Units, node: Node, names: Mapping[str, str]) -> tuple[Change, Change]:
+    """Return what another node needs to know, for each of its `_files`."""
+    settings, file = _files(hosts, node)
+    own = await hosts.read(node, settings) or b""
+    listed = (await hosts.read(node, file) or b"").decode("utf-8", "surrogateescape")
+    return moved_settings(own, settings, names), Change.of(file, listed, with_names(listed, names), ())
+
+
+def with_file(parcel: bytes, name: str, content: bytes) -> bytes:
+    """Return the archive of `pack` with another content of a configuration file. Equal contents give equal archives."""
+    outer = _members(parcel)
+    inner = _members(outer["config.tar"][1])
+    inner[f"./{name}"] = inner[f"./{name}"][0], content
+    outer["config.tar"] = outer["config.tar"][0], _archive(inner)
+    for info, _ in outer.values():
+        info.mtime = 0
+    return _archive(outer)
+
+
+def _members(archive: bytes) -> dict[str, tuple[tarfile.TarInfo, bytes]]:
+    with tarfile.open(fileobj=io.BytesIO(archive)) as source:
+        return {
+            info.name: (info, file.read() if (file := source.extractfile(info)) and info.isfile() else b"")
+            for info in source
+        }
+
+
+def _archive(members: Mapping[str, tuple[tarfile.TarInfo, bytes]]) -> bytes:
+    made = io.BytesIO()
+    with tarfile.open(fileobj=made, mode="w") as target:
+        for _, (info, data) in sorted(members.items()):
+            if info.isfile():
+                info.size = len(data)
+            target.addfile(info, io.BytesIO(data))
+    return made.getvalue()

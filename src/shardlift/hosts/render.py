@@ -1,4 +1,4 @@
-"""The text of a node's configuration files: the image's defaults, adapted to the node, and the yml that we write."""
+"""What a node that Shardlift creates starts with: the image's defaults, our yml, its environment and arguments."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
+from shardlift.home import path_part
+from shardlift.hosts import guarded
 from shardlift.hosts.jvm import VECTOR, Jvm
 from shardlift.hosts.layout import NodePaths
 from shardlift.hosts.translate import Release, has_role_list, role_words
@@ -26,15 +28,28 @@ def release_of(image: UnpackedImage) -> Release:
     return Release(image.engine, image.version, secured=(image.path / "modules" / "x-pack-security").is_dir())
 
 
-def render_defaults(image: UnpackedImage, paths: NodePaths, jvm: Jvm, heap_mib: int, into: Path) -> None:
-    """Write the image's default configuration, adapted to this node, into the new folder. It has no yml yet."""
-    shutil.copytree(image.path / "config", into)
-    (into / yml_name(image.engine)).unlink(missing_ok=True)
-    options = into / "jvm.options"
-    options.write_text(_jvm_options(options.read_text("utf-8"), paths, jvm, heap_mib), "utf-8")
-    for path in into.rglob("*"):
-        path.chmod(0o750 if path.is_dir() else 0o640)
-    into.chmod(0o750)
+def rendered(image: UnpackedImage, paths: NodePaths, jvm: Jvm, heap_mib: int) -> Path:
+    """Return the folder with the image's defaults for this node, without a yml.
+
+    It stays with the node, so that the next upgrade recognizes what people have changed.
+    """
+    folder = paths.rendered / path_part(image.id, "image")
+    if not folder.is_dir():
+        paths.rendered.mkdir(mode=0o700, exist_ok=True)
+        fresh = fresh_copy(image.path / "config", paths)
+        (fresh / yml_name(image.engine)).unlink(missing_ok=True)
+        options = fresh / "jvm.options"
+        options.write_text(_jvm_options(options.read_text("utf-8"), paths, jvm, heap_mib), "utf-8")
+        for path in (fresh, *fresh.rglob("*")):
+            path.chmod(0o750 if path.is_dir() else 0o640)
+        fresh.rename(folder)
+    return folder
+
+
+def fresh_copy(folder: Path, paths: NodePaths) -> Path:
+    """Return a copy that one rename can put in its place. Removes what a crash has left of an earlier one."""
+    guarded.remove(paths.root / "config.tmp", ignore_errors=True)
+    return shutil.copytree(folder, paths.root / "config.tmp")
 
 
 def _jvm_options(text: str, paths: NodePaths, jvm: Jvm, heap_mib: int) -> str:
@@ -94,3 +109,22 @@ def bootstrap_arguments(engine: EngineKind, version: Version, masters: tuple[str
         return ()
     word = "cluster_manager" if release.is_opensearch and release.reaches("0.0.0", "2.0.0") else "master"
     return (f"-Ecluster.initial_{word}_nodes={','.join(masters)}",)
+
+
+def environment(paths: NodePaths, image: UnpackedImage, java: Jvm, options: str) -> dict[str, str]:
+    """Return the whole environment of the engine. It gets nothing from our own. `options`: more for its JVM."""
+    home = str(java.home)
+    env = {
+        "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+        "LANG": "C.UTF-8",
+        "HOME": str(paths.tmp),
+        "TMPDIR": str(paths.tmp),
+        "SHARDLIFT_NODE": str(paths.root),  # by which the agent knows its children
+    }
+    if image.engine is EngineKind.OPENSEARCH:
+        env |= {"OPENSEARCH_PATH_CONF": str(paths.config), "OPENSEARCH_TMPDIR": str(paths.tmp)}
+        env["OPENSEARCH_JAVA_OPTS"] = options
+        return env | {"JAVA_HOME" if image.version.major == 1 else "OPENSEARCH_JAVA_HOME": home}
+    env |= {"ES_PATH_CONF": str(paths.config), "ES_TMPDIR": str(paths.tmp), "ES_JAVA_OPTS": options}
+    knows_own = (image.version.major, image.version.minor) >= (7, 12)
+    return env | {"ES_JAVA_HOME" if knows_own else "JAVA_HOME": home}

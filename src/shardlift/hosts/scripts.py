@@ -8,17 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 
 from shardlift.errors import DriverError, UsageError
-from shardlift.hosts.protocol import Completed, Host
+from shardlift.hosts.node_agent import NodeAgent
+from shardlift.hosts.protocol import Completed
 from shardlift.program import Ended, one_line
 from shardlift.reading import content_of, text_of
 
-Ask = Callable[[Callable[[Host], Awaitable[Completed]]], Awaitable[Completed]]
-"""Does work on the host, and does it again if the connection was lost."""
-
-_CALL_S = 60.0
 _LOOK_S = 0.5
 _FOLDER = 'cd "$HOME" && umask 077 && mkdir -p .cache/shardlift && cd .cache/shardlift || exit\n'
 # After a lost connection, two of these may run. One creates `begun` and starts the script, which keeps the lock.
@@ -61,7 +58,7 @@ def script_of(file: str) -> bytes:
 
 
 async def run_script(
-    ask: Ask, name: str, script: bytes, *, key: str, environment: Mapping[str, str], timeout_s: float
+    agent: NodeAgent, name: str, script: bytes, *, key: str, environment: Mapping[str, str], timeout_s: float
 ) -> Ended:
     """Run the script once for this key, and return its end. After a failure, the next call runs it again.
 
@@ -69,31 +66,31 @@ async def run_script(
     """
     variables = [f"{variable}={value}" for variable, value in environment.items()]
     words = [key, hashlib.sha256(script).hexdigest(), f"{timeout_s:.0f}", *variables]
-    _checked(await ask(lambda host: _shell(host, _BEGIN, *words, stdin=script)), name)
+    _checked(await _shell(agent, _BEGIN, *words, stdin=script), name)
     while True:  # `timeout` ends the script
-        state, _, output = _checked(await ask(lambda host: _shell(host, _LOOK, key)), name).partition("\n")
+        state, _, output = _checked(await _shell(agent, _LOOK, key), name).partition("\n")
         if state == "runs":
             await asyncio.sleep(_LOOK_S)
             continue
         if state == "gone":
-            await forget_script(ask, key)
+            await forget_script(agent, key)
             raise DriverError(
                 f"something has ended the script on {name}, perhaps a reboot{_said(output)}",
                 remedy="see what it has done there, then retry: Shardlift runs it again",
             )
         code, took_s = map(int, state.split())
         if code:
-            await forget_script(ask, key)
+            await forget_script(agent, key)
         return Ended(None if took_s >= timeout_s else code, one_line(output), float(took_s))
 
 
-async def forget_script(ask: Ask, key: str) -> None:
+async def forget_script(agent: NodeAgent, key: str) -> None:
     """Remove what the script has left, so that it can run again."""
-    await ask(lambda host: _shell(host, 'rm -rf "$1"', key))
+    await agent.as_user(["sh", "-c", 'rm -rf "$HOME/.cache/shardlift/$1"', "sh", key])
 
 
-async def _shell(host: Host, program: str, *words: str, stdin: bytes = b"") -> Completed:
-    return await host.run(["sh", "-c", _FOLDER + program, "sh", *words], stdin=stdin, timeout_s=_CALL_S)
+async def _shell(agent: NodeAgent, program: str, *words: str, stdin: bytes = b"") -> Completed:
+    return await agent.as_user(["sh", "-c", _FOLDER + program, "sh", *words], stdin)
 
 
 def _checked(ended: Completed, name: str) -> str:

@@ -27,7 +27,7 @@ from shardlift.printed import command
 
 @dataclass(frozen=True, slots=True)
 class NodeUser:
-    """The user of engine processes. `drops`: we are root, and the launcher becomes this user. Else it is our own."""
+    """The user of engine processes. `drops`: we are root, and the agent becomes this user. Else it is our own."""
 
     name: str
     uid: int
@@ -43,10 +43,6 @@ class NodeUser:
         if self.drops:
             for folder in folders:
                 guarded.give(folder, self.uid, self.gid)
-
-    def may_read(self, file: os.stat_result) -> bool:
-        """Return whether the user can open this file. For our own user the kernel decides."""
-        return not self.drops or self._allowed(file, stat.S_IROTH)
 
     def blocked_at(self, path: Path) -> Path | None:
         """Return the first folder on the resolved path that the user cannot enter, or an unreadable file. Else None."""

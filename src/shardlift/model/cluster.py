@@ -109,11 +109,6 @@ class Cluster:
     access: str | None = field(default=None, repr=False)
     site: str = ""
 
-    @property
-    def adopted(self) -> bool:
-        """Whether somebody else has created the cluster."""
-        return self.driver in {ADOPTED, SSH}
-
     def node(self, name: str) -> Node:
         """The node of that name. Raises KeyError when there is none."""
         for node in self.nodes:

@@ -10,7 +10,7 @@ _FIRST = 8
 
 
 def is_built_in(plugin: str, image: Image) -> bool:
-    """Return whether this release has the plugin as a part of itself. `hosts/agent.sh` asks the same (`is_part`)."""
+    """Return whether this release has the plugin as a part of itself. The host agent asks the same (`is_part`)."""
     return (
         image.engine is EngineKind.ELASTICSEARCH and image.version.major >= _FIRST and plugin in _SINCE_ELASTICSEARCH_8
     )

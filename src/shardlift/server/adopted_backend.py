@@ -9,14 +9,13 @@ from typing import NoReturn
 from shardlift.engine.rest import RestEngine, open_adopted
 from shardlift.errors import DriverError, EngineError, UsageError
 from shardlift.execution.backend import Backend
-from shardlift.hosts.adopted import AdoptedHosts
-from shardlift.hosts.agent import HostAgent
-from shardlift.hosts.command_log import CommandLog
+from shardlift.hosts.kinds import kind_of
+from shardlift.hosts.reached import ReachedHosts
 from shardlift.hosts.remote import RemoteHosts
-from shardlift.hosts.ssh import SshHosts
+from shardlift.hosts.unreached import UnreachedHosts
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
-from shardlift.model import SSH, Access, Cluster, Image, SshLogin
+from shardlift.model import Access, Cluster, Image
 from shardlift.model.values.releases import release
 from shardlift.printed import command
 from shardlift.releases.plain import host_release
@@ -34,14 +33,14 @@ class AdoptedBackend(Backend):
         self._encryption = encryption
         self._settings = settings
         self._images = ImageStore(settings.images_path)
-        self._reached: dict[tuple[str | None, str | None], _ReachedHosts] = {}
+        self._reached: dict[tuple[str | None, str | None], ReachedHosts] = {}
 
     def engine(self, cluster: Cluster) -> RestEngine:
         return open_adopted(cluster.nodes, self._access(cluster))
 
-    def hosts(self, cluster: Cluster) -> AdoptedHosts | RemoteHosts:
+    def hosts(self, cluster: Cluster) -> UnreachedHosts | RemoteHosts:
         """Raises DriverError if this server is not in the network of the hosts."""
-        if self._settings.database_url and cluster.driver == SSH and cluster.site != self._settings.site:
+        if self._settings.database_url and kind_of(cluster.driver).sited and cluster.site != self._settings.site:
             raise DriverError(
                 f"this server does not work on cluster {cluster.name}, because its SHARDLIFT_SITE is "
                 f"{self._settings.site!r}",
@@ -49,10 +48,10 @@ class AdoptedBackend(Backend):
             )
         login = self._access(cluster).ssh
         if login is None:
-            return AdoptedHosts(lambda: self.engine(cluster))
+            return UnreachedHosts(lambda: self.engine(cluster))
         key = login.user, login.sudo_password
         if key not in self._reached:  # clusters with the same login share the connections
-            self._reached[key] = _ReachedHosts(login, self._settings)
+            self._reached[key] = ReachedHosts(login, self._settings)
         return RemoteHosts(cluster.nodes, login.units, self._reached[key].agent, self._catalogue, self._images)
 
     def relocated(self, cluster: Cluster, name: str, address: str, host: str) -> Cluster:
@@ -109,21 +108,3 @@ class AdoptedBackend(Backend):
                 remedy=f"run `{command('shardlift cluster adopt {} URL', cluster.name)}`",
             )
         return from_json(Access, self._encryption.open(cluster.access, access_row(cluster.id)))
-
-
-class _ReachedHosts:
-    """The hosts of one login, and the agent of each."""
-
-    def __init__(self, login: SshLogin, settings: Settings) -> None:
-        self._log = CommandLog(settings.home)
-        self._connections = SshHosts(login, config=settings.ssh_config, log=self._log)
-        self._agents: dict[str, HostAgent] = {}
-
-    def agent(self, address: str) -> HostAgent:
-        if address not in self._agents:
-            self._agents[address] = HostAgent(self._connections.host(address))
-        return self._agents[address]
-
-    async def close(self) -> None:
-        await self._connections.close()
-        self._log.close()

@@ -8,13 +8,14 @@ from typing import TYPE_CHECKING
 
 from shardlift.clock import Clock
 from shardlift.engine.protocol import Engine
-from shardlift.errors import DriverError, UsageError
+from shardlift.errors import DriverError
 from shardlift.execution.backend import Backend
 from shardlift.home import home_id
-from shardlift.hosts.protocol import Driver
+from shardlift.hosts.kinds import kind_of
+from shardlift.hosts.protocol import Hosts, Owner
 from shardlift.images.catalogue import Catalogue
 from shardlift.load_balancers.protocol import LoadBalancer
-from shardlift.model import ADOPTED, SSH, Cluster, Image, Simulation, TrafficHook
+from shardlift.model import Cluster, Image, Simulation, TrafficHook
 from shardlift.service.opening import open_service
 from shardlift.service.service import Service
 from shardlift.settings import Settings
@@ -25,9 +26,6 @@ from shardlift.store.encryption import Encryption
 if TYPE_CHECKING:
     from shardlift.server.adopted_backend import AdoptedBackend
     from shardlift.server.local_backend import LocalBackend
-
-_SIM = "sim"
-_DRIVERS = ("local", _SIM)
 
 
 class Backends(Backend):
@@ -45,10 +43,10 @@ class Backends(Backend):
     def engine(self, cluster: Cluster) -> Engine:
         return self._of_cluster(cluster).engine(cluster)
 
-    def driver(self, name: str) -> Driver:
+    def driver(self, name: str) -> Owner:
         return self._of(name).driver(name)
 
-    def hosts(self, cluster: Cluster) -> Driver:
+    def hosts(self, cluster: Cluster) -> Hosts:
         return self._of_cluster(cluster).hosts(cluster)
 
     def images(self) -> tuple[Image, ...]:
@@ -74,7 +72,7 @@ class Backends(Backend):
 
     def _of_cluster(self, cluster: Cluster) -> Backend:
         """Raises DriverError for a cluster whose nodes run on another machine."""
-        if cluster.site and not cluster.adopted and cluster.site != home_id(self._given.home):
+        if cluster.site and kind_of(cluster.driver).owned and cluster.site != home_id(self._given.home):
             raise DriverError(
                 f"the nodes of cluster {cluster.name} run on another machine, which created it",
                 remedy="ask the Shardlift server of that machine",
@@ -82,13 +80,9 @@ class Backends(Backend):
         return self._of(cluster.driver)
 
     def _of(self, driver: str) -> Backend:
-        if driver not in {*_DRIVERS, ADOPTED, SSH}:
-            raise UsageError(
-                f"no driver {driver!r}", field="driver", value=driver, remedy=f"choose one of: {', '.join(_DRIVERS)}"
-            )
-        if driver == _SIM:
+        if not kind_of(driver).real:
             return self._sim
-        if driver in {ADOPTED, SSH}:
+        if not kind_of(driver).owned:
             return self._of_adopted()
         if self._real is None:
             # Imported here because the REST client is slow to load, and simulated clusters do not need it.

@@ -19,7 +19,6 @@ from shardlift import __version__, tls
 from shardlift.errors import UsageError
 from shardlift.execution.executor import Event
 from shardlift.home import no_server, prepare_home, write_file
-from shardlift.hosts.launcher import start_mark
 from shardlift.server import connections, http_server
 from shardlift.server.app import create_app
 from shardlift.server.backends import open_home_service
@@ -27,6 +26,7 @@ from shardlift.server.working import working
 from shardlift.service.profile import first_project, follow_server
 from shardlift.service.service import Service
 from shardlift.settings import Settings
+from shardlift.start_mark import start_mark
 
 _log = structlog.get_logger(__name__)
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from shardlift.clock import Clock
 from shardlift.errors import BusyError, EngineError, NotFoundError, UsageError
 from shardlift.execution.backend import Backend
+from shardlift.hosts.kinds import kind_of
 from shardlift.model import (
     ADOPTED,
     SSH,
@@ -123,7 +124,7 @@ class Adoption:
 
         `keep`: store them. Without an answer, or while a task runs, the cluster stays as it is.
         """
-        if not cluster.adopted or cluster.busy_with is not None:
+        if kind_of(cluster.driver).owned or cluster.busy_with is not None:
             return cluster
         engine = self._backend.engine(cluster)
         try:
@@ -187,19 +188,13 @@ class Adoption:
         self, login: SshLogin, urls: Mapping[str, str], pids: Mapping[str, int]
     ) -> Mapping[str, EngineFound]:
         """Return how each node is installed on its host. Raises UsageError if Shardlift cannot upgrade a node."""
-        from shardlift.hosts.agent import HostAgent  # noqa: PLC0415
-        from shardlift.hosts.command_log import CommandLog  # noqa: PLC0415
-        from shardlift.hosts.remote import NodeProcess, find_engines  # noqa: PLC0415
-        from shardlift.hosts.ssh import SshHosts  # noqa: PLC0415  (slow to import)
+        from shardlift.hosts.reached import ReachedHosts  # noqa: PLC0415  (slow to import)
 
-        nodes = {name: NodeProcess(_address(url)[0], pids[name]) for name, url in urls.items()}
-        log = CommandLog(self._settings.home)
-        hosts = SshHosts(login, config=self._settings.ssh_config, log=log)
+        hosts = ReachedHosts(login, self._settings)
         try:
-            found = await find_engines(nodes, lambda address: HostAgent(hosts.host(address)))
+            found = await hosts.find_engines({name: (_address(url)[0], pids[name]) for name, url in urls.items()})
         finally:
             await hosts.close()
-            log.close()
         for name, engine in found.items():
             if engine.kind not in {"deb", "rpm", "archive"} or not engine.unit:
                 state = f"is installed as {engine.kind}" if engine.unit else "was not started by systemd"
@@ -216,7 +211,7 @@ class Adoption:
             known = await self._store.cluster(name, project_id)
         except NotFoundError:
             return None
-        if not known.adopted:
+        if kind_of(known.driver).owned:
             raise UsageError(
                 f"Shardlift itself has created the cluster {name}",
                 field="name",

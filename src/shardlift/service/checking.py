@@ -10,6 +10,7 @@ from shardlift.clock import Clock
 from shardlift.engine.protocol import Engine
 from shardlift.errors import DriverError, EngineError, RefusedError
 from shardlift.execution.backend import Backend
+from shardlift.hosts.protocol import Machines, Owner, able
 from shardlift.model import Cluster, Finding, Forecast, Image, Observation, Severity, TaskKind
 from shardlift.planning.blocked_copies import not_asked_finding, refused_findings
 from shardlift.planning.dry_run import plan_and_forecast
@@ -49,7 +50,8 @@ async def look(
     for name, host in rule_input.new_hosts.items():
         if not intent.policy.operated:
             zone = intent.to_zones.get(name)
-            diffs |= await backend.hosts(cluster).preview_move(cluster.node(name), host, zone=zone)
+            machines = able(backend.hosts(cluster), Machines, "move nodes")
+            diffs |= await machines.preview_move(cluster.node(name), host, zone=zone)
     changes, saved = _file_changes(diffs), last_snapshots(rule_input.seen)
     running = {(node.engine, node.version) for node in rule_input.seen.nodes}
     report = CheckReport(
@@ -102,7 +104,7 @@ async def _rule_input(seen: Observation, backend: Backend, cluster: Cluster, ima
         unsaved=intent.unsaved,
         spreads=intent.zones is not None and intent.zones.spreads,
         batch_size=intent.batch_size,
-        operated=intent.policy.operated or not driver.owns,
+        operated=intent.policy.operated or not isinstance(driver, Owner),
         hosts=await driver.inspect(cluster.nodes, image if intent.rehearse else None) if works_there else {},
         new_hosts=new_hosts,
     )

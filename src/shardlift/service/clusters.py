@@ -22,7 +22,8 @@ from shardlift.errors import (
     UsageError,
 )
 from shardlift.execution.backend import Backend
-from shardlift.hosts.protocol import Driver
+from shardlift.hosts.kinds import kind_of
+from shardlift.hosts.protocol import Owner, able
 from shardlift.model import Cluster, ClusterStatus, EngineKind, Health, Image, InstanceType, Node, Simulation
 from shardlift.printed import command
 from shardlift.service.requests import CreateCluster
@@ -40,8 +41,6 @@ _OWN_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.-]{0,31}")
 _SHORTEST = 4  # the rule of CSS for clusters that it creates
 _ZONE = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 _WITH_DATA = {InstanceType.ESS, InstanceType.COLD}
-_NODES_MAX = 200
-_SIMULATED_MAX = 1000
 _JOIN_POLL_S = 5.0
 _ROUND_S = 0.3
 _LEASES_MAX = 4
@@ -76,7 +75,8 @@ def validate(request: CreateCluster) -> None:
     """Raises UsageError that names the first wrong field."""
     check_name(request.name)
     total = sum(group.count for group in request.groups)
-    most = _SIMULATED_MAX if request.driver == "sim" else _NODES_MAX
+    kind = kind_of(request.driver)
+    most = kind.nodes_max
     if total < 1 or total > most or any(group.count < 1 for group in request.groups):
         raise UsageError(f"a cluster has 1 to {most} nodes", field="nodes", value=total, remedy="change the number")
     kinds = {group.instance_type for group in request.groups}
@@ -98,14 +98,14 @@ def validate(request: CreateCluster) -> None:
         raise UsageError(
             "a zone is named twice", field="zones", value=",".join(request.zones), remedy="name each zone once"
         )
-    if request.simulation is not None and request.driver != "sim":
+    if request.simulation is not None and kind.real:
         raise UsageError(
             "only simulated clusters take data and a speed",
             field="driver",
             value=request.driver,
             remedy="choose the driver sim, or leave them out",
         )
-    if request.driver == "sim":
+    if not kind.real:
         data_nodes = sum(group.count for group in request.groups if group.instance_type in _WITH_DATA)
         layout(data_nodes, request.simulation or Simulation())
 
@@ -136,9 +136,9 @@ class ClusterMaker:
         A new cluster that fails is removed. If an earlier call for the same name was killed, this one continues it.
         Then a failure removes nothing, because clients may have used the nodes since.
         """
+        driver = self._backend.driver(request.driver)
         validate(request)
         image = self._backend.image(request.image)
-        driver = self._backend.driver(request.driver)
         await driver.prepare(image)
         cluster = await self._interrupted(request, image)
         continued = cluster is not None
@@ -166,7 +166,7 @@ class ClusterMaker:
         Raises BusyError while a task runs on it. The lease is held throughout, and no task can begin meanwhile.
         """
         await require_idle(self._store.database, cluster)  # before we wait for a lease that the task's runner holds
-        driver = self._backend.hosts(cluster)
+        driver = able(self._backend.hosts(cluster), Owner, "delete nodes")
         async with self.owned(cluster.id) as lease:
             await begin_removal(self._store.database, cluster, self._clock.now())
             changes = await Journal(self._store.database, lease).open_changes()
@@ -178,7 +178,7 @@ class ClusterMaker:
             lease.over = True  # it goes with the cluster's row
             await self._store.remove_cluster(cluster.id)
 
-    async def _undo(self, cluster: Cluster, driver: Driver, lease: Lease) -> None:
+    async def _undo(self, cluster: Cluster, driver: Owner, lease: Lease) -> None:
         """Remove the new cluster. Its row stays if that fails, so that `cluster delete` can remove the rest."""
         left = False
         for node in cluster.nodes:
@@ -215,7 +215,7 @@ class ClusterMaker:
             )
         return known
 
-    async def _lay_out(self, request: CreateCluster, image: Image, driver: Driver) -> Cluster:
+    async def _lay_out(self, request: CreateCluster, image: Image, driver: Owner) -> Cluster:
         planned = _planned(request)
         places = await driver.allocate(len(planned), await self._store.addresses())
         dedicated = any(group.instance_type is InstanceType.MASTER for group in request.groups)
@@ -253,7 +253,7 @@ class ClusterMaker:
             site=self._site,
         )
 
-    async def _boot(self, cluster: Cluster, image: Image, driver: Driver) -> None:
+    async def _boot(self, cluster: Cluster, image: Image, driver: Owner) -> None:
         masters = tuple(
             node.name for node in cluster.nodes if not node.roles or {"master", "cluster_manager"} & {*node.roles}
         )
@@ -269,7 +269,7 @@ class ClusterMaker:
         finally:
             await engine.close()
 
-    async def _joined(self, cluster: Cluster, driver: Driver, engine: Engine) -> None:
+    async def _joined(self, cluster: Cluster, driver: Owner, engine: Engine) -> None:
         expected = {node.name for node in cluster.nodes}
         clock = self._backend.clock(cluster, self._clock)
         bound_s = self._settings.boot_timeout_s

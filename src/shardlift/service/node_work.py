@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from shardlift.clock import Clock
 from shardlift.errors import UsageError
 from shardlift.execution.backend import Backend
+from shardlift.hosts.protocol import Machines, Owner
 from shardlift.hosts.scripts import script_of
 from shardlift.model import Cluster, Image, Task
 from shardlift.service import moves
@@ -56,7 +57,7 @@ class NodeWork:
 
     def _spare_hosts(self, cluster: Cluster) -> Mapping[str, str] | None:
         """Return the spare hosts of the cluster. None if Shardlift gives its nodes another zone where they are."""
-        return None if self._backend.hosts(cluster).owns else self._backend.spare_hosts(cluster)
+        return None if isinstance(self._backend.hosts(cluster), Owner) else self._backend.spare_hosts(cluster)
 
     async def _require_possible(self, cluster: Cluster, intent: Intent) -> None:
         """Raise UsageError unless somebody can do this on the hosts."""
@@ -67,7 +68,8 @@ class NodeWork:
         if not policy.reboot or policy.operated:
             return
         nodes = [node for node in cluster.nodes if node.name in (intent.chosen or ())]
-        if problem := await hosts.reboot_problem(nodes):
+        shared = "Shardlift itself and all nodes of this cluster run on this machine"
+        if problem := await hosts.reboot_problem(nodes) if isinstance(hosts, Machines) else shared:
             raise UsageError(
                 f"Shardlift cannot reboot the hosts of {cluster.name} one by one: {problem}",
                 field="reboot",

@@ -179,8 +179,8 @@ class Intent:
 
     @property
     def installs(self) -> bool:
-        """Whether the hosts need the image. A restart leaves everything as it is."""
-        return self.kind is not TaskKind.REBOOTING
+        """Whether Shardlift brings the image to the hosts. A restart needs none, and others fetch it themselves."""
+        return self.kind is not TaskKind.REBOOTING and not self.policy.operated
 
 
 @dataclass(frozen=True, slots=True)

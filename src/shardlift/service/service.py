@@ -22,7 +22,8 @@ from shardlift.errors import (
 from shardlift.execution.backend import Backend
 from shardlift.home import home_id
 from shardlift.hosts import jvm
-from shardlift.hosts.protocol import Driver
+from shardlift.hosts.kinds import kind_of
+from shardlift.hosts.protocol import Hosts, Owner
 from shardlift.model import (
     Access,
     Cluster,
@@ -181,13 +182,13 @@ class Service:
 
     def begin_create(self, request: CreateCluster) -> Operation:
         """Create a cluster in the background. Raises UsageError or NotFoundError if the request itself is wrong."""
+        self.backend.driver(request.driver)
         validate(request)
         image = self.backend.image(request.image)
-        self.backend.driver(request.driver)
         note("cluster.create", project_id=request.project_id, subject=request.name)
 
         async def create(report: Progress) -> None:
-            if request.driver == "local":
+            if kind_of(request.driver).real:
                 await asyncio.to_thread(jvm.require, image, self.settings)
                 await self.image_files.pull(image, report)
             report.stage(f"booting {sum(group.count for group in request.groups)} nodes of {image.reference}")
@@ -197,12 +198,7 @@ class Service:
 
     async def begin_delete(self, cluster: Cluster) -> Operation:
         """Delete a cluster in the background. Raises BusyError while a task runs on it."""
-        note("cluster.delete", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
-        _require_ours(
-            cluster,
-            "delete",
-            f"`{command('shardlift cluster forget {}', cluster.name)}` forgets it, and leaves it as it is",
-        )
+        _may_delete(cluster)
         await require_idle(self.store.database, cluster)
 
         async def delete(report: Progress) -> None:
@@ -227,7 +223,7 @@ class Service:
     async def forget(self, cluster: Cluster, *, force: bool = False) -> None:
         """Forget an adopted cluster, which goes on as it is. Raises BusyError while a task runs on it."""
         note("cluster.forget", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
-        if not cluster.adopted:
+        if kind_of(cluster.driver).owned:
             raise UsageError(
                 f"Shardlift itself has created the cluster {cluster.name}",
                 field="cluster",
@@ -247,12 +243,7 @@ class Service:
 
     async def delete_cluster(self, ref: str, project_id: str | None = None) -> None:
         cluster = await self.cluster(ref, project_id)
-        note("cluster.delete", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
-        _require_ours(
-            cluster,
-            "delete",
-            f"`{command('shardlift cluster forget {}', cluster.name)}` forgets it, and leaves it as it is",
-        )
+        _may_delete(cluster)
         await self._maker.delete(cluster)
 
     async def set_hook(self, ref: str, hook: TrafficHook | None, project_id: str | None = None) -> HookSet:
@@ -475,18 +466,19 @@ def _remedies(report: CheckReport) -> str:
     return "; ".join(dict.fromkeys(finding.remedy for finding in report.findings if finding.severity is Severity.BLOCK))
 
 
-def _require_ours(cluster: Cluster, action: str, remedy: str) -> None:
-    """Raise UsageError for an adopted cluster, whose hosts Shardlift cannot reach."""
-    if cluster.adopted:
+def _may_delete(cluster: Cluster) -> None:
+    """Raise UsageError for an adopted cluster."""
+    note("cluster.delete", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
+    if not kind_of(cluster.driver).owned:
         raise UsageError(
-            f"Shardlift cannot {action} {cluster.name}, because it has only adopted this cluster",
+            f"Shardlift cannot delete {cluster.name}, because it has only adopted this cluster",
             field="cluster",
             value=cluster.name,
-            remedy=remedy,
+            remedy=f"`{command('shardlift cluster forget {}', cluster.name)}` forgets it, and leaves it as it is",
         )
 
 
-def _require_ssh(cluster: Cluster, hosts: Driver) -> None:
+def _require_ssh(cluster: Cluster, hosts: Hosts) -> None:
     """Raise UsageError unless Shardlift logs in on the hosts of the cluster."""
     if not hosts.inspects:
         raise UsageError(
@@ -494,7 +486,7 @@ def _require_ssh(cluster: Cluster, hosts: Driver) -> None:
             field="cluster",
             value=cluster.name,
             remedy=f"run `{command('shardlift cluster adopt {} URL --ssh USER@', cluster.name)}`"
-            if cluster.adopted
+            if not isinstance(hosts, Owner)
             else f"`{command('shardlift cluster show {}', cluster.name)}` shows the nodes that Shardlift itself has "
             "created",
         )

@@ -19,6 +19,7 @@ from shardlift.clock import Clock
 from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, NotFoundError, RefusedError, ShardliftError, UsageError
 from shardlift.execution.backend import Backend
+from shardlift.hosts.protocol import Owner, able
 from shardlift.model import FREQUENCIES, Cluster, Snapshot, SnapshotSeen, SnapshotSettings, SnapshotState, parse_period
 from shardlift.model.values import listed
 from shardlift.printed import command
@@ -206,7 +207,8 @@ class Snapshots:
         return begun
 
     async def _add_repository(self, cluster: Cluster, engine: Engine) -> None:
-        folder = await self._backend.hosts(cluster).snapshot_folder(cluster.nodes[0])
+        owner = able(self._backend.hosts(cluster), Owner, "create a folder for snapshots")
+        folder = await owner.snapshot_folder(cluster.nodes[0])
         rates = {
             "max_snapshot_bytes_per_sec": cluster.snapshots.max_snapshot_rate,
             "max_restore_bytes_per_sec": cluster.snapshots.max_restore_rate,

@@ -7,6 +7,7 @@ from contextlib import AbstractAsyncContextManager
 
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.execution.backend import Backend
+from shardlift.hosts.protocol import Owner
 from shardlift.model import Cluster
 from shardlift.service.audit import note
 from shardlift.service.moves import ZONE
@@ -32,7 +33,7 @@ class SpareHosts:
         """Register a host, or change its zone. Raises DriverError if no node could move there."""
         note("host.add", project_id=cluster.project_id, cluster_id=cluster.id, subject=host)
         hosts = self._backend.hosts(cluster)
-        if hosts.owns:
+        if isinstance(hosts, Owner):
             raise UsageError(
                 f"the nodes of {cluster.name} run on this machine, and need no other host",
                 field="cluster",

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from shardlift.errors import UsageError
-from shardlift.hosts.protocol import Driver
+from shardlift.hosts.protocol import Driver, Hosts, Owner
 from shardlift.model import Cluster, EngineKind, Image, Policy, Strategy, Version
 from shardlift.planning.versions import hop_allowed
 from shardlift.printed import command
@@ -71,9 +71,9 @@ def _releases(cluster: Cluster, images: Sequence[Image]) -> set[tuple[EngineKind
     return {known.get(node.image_id, (cluster.engine, cluster.version)) for node in cluster.nodes}
 
 
-def require_hands(cluster: Cluster, hosts: Driver, policy: Policy, strategy: Strategy) -> None:
+def require_hands(cluster: Cluster, hosts: Hosts, policy: Policy, strategy: Strategy) -> None:
     """Raise UsageError unless the request says who works on the hosts, if Shardlift cannot."""
-    if not hosts.reaches and not policy.operated:
+    if not isinstance(hosts, Driver) and not policy.operated:
         raise UsageError(
             f"Shardlift cannot reach the hosts of {cluster.name}",
             field="cluster",
@@ -81,14 +81,14 @@ def require_hands(cluster: Cluster, hosts: Driver, policy: Policy, strategy: Str
             remedy="add --by-hand to run the commands there yourself, or --host-command with your program; or let "
             f"Shardlift work there: `{command('shardlift cluster adopt {} URL --ssh USER@', cluster.name)}`",
         )
-    if not hosts.owns and strategy is Strategy.SURGE:
+    if not isinstance(hosts, Owner) and strategy is Strategy.SURGE:
         raise UsageError(
             f"Shardlift cannot add nodes to {cluster.name}, because it has only adopted this cluster",
             field="strategy",
             value=str(Strategy.SURGE),
             remedy="choose another strategy",
         )
-    if hosts.owns and (policy.host_command or (policy.by_hand and not hosts.by_hand)):
+    if isinstance(hosts, Owner) and (policy.host_command or (policy.by_hand and not hosts.by_hand)):
         raise UsageError(
             f"Shardlift itself works on the hosts of {cluster.name}",
             field="cluster",

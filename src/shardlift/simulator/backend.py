@@ -5,7 +5,7 @@ from __future__ import annotations
 from shardlift.engine.protocol import Engine
 from shardlift.errors import NotFoundError
 from shardlift.execution.backend import Backend
-from shardlift.hosts.protocol import Driver
+from shardlift.hosts.protocol import Owner
 from shardlift.load_balancers.protocol import LoadBalancer
 from shardlift.model import Cluster, Image, TrafficHook
 from shardlift.settings import Settings
@@ -29,7 +29,7 @@ class SimBackend(Backend):
         del cluster
         return SimEngine(self.world, self._interceptor)
 
-    def driver(self, name: str) -> Driver:
+    def driver(self, name: str) -> Owner:
         del name
         return self._driver
 

@@ -8,7 +8,7 @@ from shardlift.clock import Clock
 from shardlift.engine.protocol import Engine
 from shardlift.errors import DriverError
 from shardlift.execution.backend import Backend
-from shardlift.hosts.protocol import Driver, ProcessSeen
+from shardlift.hosts.protocol import Owner, ProcessSeen
 from shardlift.model import Cluster, Image, Node, Simulation
 from shardlift.simulator import faults
 from shardlift.simulator.clusters import SimulatedCluster, SimulatedClusters
@@ -40,7 +40,7 @@ class ClustersBackend(Backend):
     def engine(self, cluster: Cluster) -> Engine:
         return _Client(self.simulated.get(cluster.id))
 
-    def driver(self, name: str) -> Driver:
+    def driver(self, name: str) -> Owner:
         del name
         return self._driver
 

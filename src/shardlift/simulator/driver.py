@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager
 
 from shardlift.errors import DriverError
-from shardlift.hosts.protocol import Backup, Driver, ProcessSeen, Restored, Stopped
+from shardlift.hosts.protocol import Backup, Machines, Owner, ProcessSeen, Restored, Stopped
 from shardlift.model import Image, NewHost, Node, PluginSeen
 from shardlift.program import Ended
 from shardlift.simulator.build import extra_node
@@ -18,10 +18,8 @@ _STOP_S = 0.3
 _SCRIPT_S, _REBOOT_S = 5.0, 40.0
 
 
-class SimDriver(Driver):
+class SimDriver(Machines, Owner):
     """The driver of one world."""
-
-    owns = True
 
     def __init__(self, world: World, interceptor: Interceptor | None = None) -> None:
         self._world = world
@@ -142,13 +140,11 @@ class SimDriver(Driver):
 
     async def discard(self, node: Node, *, key: str) -> None:
         simulated = self._node(node)
+        simulated.errands.discard(key)
         keys = [one for one in (key, again(key)) if simulated.set_aside.get(one)]
         if keys:
             async with self._effect("discard", node):
                 simulated.set_aside |= {one: {} for one in keys}
-
-    async def tidy(self, *, key: str, hosts: Collection[str] = ()) -> None:
-        """Nothing: `discard` leaves nothing."""
 
     async def survey(self, node: Node, host: str) -> NewHost:
         return NewHost(host, node.address, f"127.77.1.{1 + sum(host.encode()) % 250}", self._node(node).disk_bytes)
@@ -182,9 +178,6 @@ class SimDriver(Driver):
                 simulated.errands |= set() if fails else {key}
         await self._world_of(node).clock.sleep(_SCRIPT_S)
         return Ended(int(fails), "simulated", _SCRIPT_S)
-
-    async def forget_script(self, node: Node, *, key: str) -> None:
-        self._node(node).errands.discard(key)
 
     async def reboot_problem(self, nodes: Collection[Node]) -> str | None:
         del nodes

@@ -16,7 +16,8 @@ from datetime import UTC, datetime
 import pytest
 
 from shardlift.errors import DriverError
-from shardlift.hosts.agent import AGENT, HostAgent, Installation, JobState, UnitState, program
+from shardlift.hosts.agent import AGENT, HostAgent, Installation, JobState, program
+from shardlift.hosts.node_agent import UnitState
 from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.hosts.ssh import SshHosts
 from shardlift.images.extras import Extra, Extras

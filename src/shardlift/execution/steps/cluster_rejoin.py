@@ -10,6 +10,7 @@ from shardlift.execution.astray import astray
 from shardlift.execution.context import READING_REST, Outcome, StepContext, StepFailedError, SuspendedError
 from shardlift.execution.ended import engine_ended
 from shardlift.execution.undo_log import VOTING
+from shardlift.hosts.protocol import Owner
 from shardlift.model import (
     ALLOCATION_ENABLE,
     EXCLUDE_ID,
@@ -113,7 +114,7 @@ async def _joined(ctx: StepContext) -> NodeSeen:
         seen = members.get(ctx.node.name)
         if seen is not None and seen.ephemeral_id != old:
             break
-        if await ctx.driver.process(ctx.node) is None:
+        if await ctx.hosts.process(ctx.node) is None:
             what = "the engine process ended before it joined the cluster"
             remedy = "fix the cause that the log names, start the node, then retry"
             raise await engine_ended(ctx, ctx.node, what, remedy=remedy)
@@ -121,7 +122,7 @@ async def _joined(ctx: StepContext) -> NodeSeen:
         why = await astray(ctx.engine, ctx.node, ctx.cluster.nodes, members)
         raise StepFailedError(
             f"the node did not join within {ctx.settings.rejoin_timeout_s:.0f} s{f': {why}' if why else ''}",
-            evidence={"log": list(await ctx.driver.log_tail(ctx.node))},
+            evidence={"log": list(await ctx.hosts.log_tail(ctx.node))},
             remedy="see the log of the node and of the elected master, then retry",
         )
     await _require_as_planned(ctx, seen)
@@ -139,7 +140,7 @@ async def _require_as_planned(ctx: StepContext, seen: NodeSeen) -> None:
             else "see which engine its folder links to, then retry",
         )
     # What others install need not be one of our images: then the version is all there is.
-    installed = await ctx.driver.current_image(ctx.node) if ctx.driver.owns else ctx.image.id
+    installed = await ctx.hosts.current_image(ctx.node) if isinstance(ctx.hosts, Owner) else ctx.image.id
     if installed != ctx.image.id:  # two images of one version look the same to the engine
         raise StepFailedError(
             f"the node runs the image {installed}, not {ctx.image.display_name} ({ctx.image.id})",

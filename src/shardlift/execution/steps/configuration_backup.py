@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from shardlift.execution.context import LEFT_TO_OTHERS, ONLY_RESTARTED, Outcome, StepContext
+from shardlift.execution.context import ONLY_RESTARTED, Outcome, StepContext
+from shardlift.execution.host_work import host_work
 
 
 async def configuration_backup(ctx: StepContext) -> Outcome:
@@ -13,15 +14,4 @@ async def configuration_backup(ctx: StepContext) -> Outcome:
     """
     if not ctx.replaced:
         return ONLY_RESTARTED
-    if ctx.policy.operated:
-        return LEFT_TO_OTHERS
-    ctx.check_lease()
-    backup = await ctx.driver.backup(ctx.node, key=ctx.task_id)
-    host = ctx.plan.host
-    if host is not None and host.address != ctx.node.address:  # bring what people have edited since the task began
-        await ctx.driver.move_in(ctx.node, host, key=ctx.task_id, zone=ctx.plan.to_zone, rehearse=False)
-    plugins = [f"{plugin.name} {plugin.version}" for plugin in backup.plugins]
-    return Outcome(
-        f"The backup has {len(backup.files)} files and {len(plugins)} plugin names, sha256 {backup.digest[:12]}.",
-        {"digest": backup.digest, "plugins": plugins},
-    )
+    return await host_work(ctx.policy).backup(ctx)

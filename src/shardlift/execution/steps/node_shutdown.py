@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from shardlift.execution.context import AbortedError, Outcome, StepContext, StepFailedError
 from shardlift.execution.danger import danger
-from shardlift.execution.host_work import wait_for_stop
+from shardlift.execution.host_work import host_work
 from shardlift.execution.spare_nodes import join_temporary_master
 from shardlift.hosts.scripts import script_of
 
@@ -21,26 +21,13 @@ async def node_shutdown(ctx: StepContext) -> Outcome:
     """
     if ctx.policy.script:
         script_of(ctx.policy.script)  # raises an error if it cannot be read, while the node still runs
-    if ctx.replaced and not ctx.policy.operated and not await ctx.driver.image_ready(ctx.image, ctx.node):
+    if ctx.replaced and not ctx.policy.operated and not await ctx.hosts.image_ready(ctx.image, ctx.node):
         # Someone removed the image since the task began. The node stays up until the image is back.
-        await ctx.driver.prepare(ctx.image)
-    if await ctx.driver.process(ctx.node) is not None:
+        await ctx.hosts.prepare(ctx.image)
+    if await ctx.hosts.process(ctx.node) is not None:
         await join_temporary_master(ctx)
         await _last_look(ctx)
-    if ctx.policy.operated:
-        return await wait_for_stop(ctx)
-    await ctx.report({"waiting_for": "the engine process to end"})
-    ctx.check_lease()
-    stopped = await ctx.driver.stop(ctx.node, timeout_s=ctx.settings.stop_timeout_s)
-    evidence: dict[str, object] = {"killed": stopped.killed, "took_s": round(stopped.took_s, 3)}
-    if stopped.already:
-        return Outcome("The engine process had ended before.", evidence)
-    if stopped.killed:
-        return Outcome(
-            f"The engine process did not end within {ctx.settings.stop_timeout_s:.0f} s of SIGTERM and was killed.",
-            evidence,
-        )
-    return Outcome(f"The engine process ended {stopped.took_s:.1f} s after SIGTERM.", evidence)
+    return await host_work(ctx.policy).stop(ctx)
 
 
 async def _last_look(ctx: StepContext) -> None:

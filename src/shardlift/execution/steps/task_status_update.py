@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from shardlift.execution.context import Outcome, StepContext, StepFailedError
-from shardlift.execution.errands import forget_errands
+from shardlift.execution.host_work import host_work
 from shardlift.execution.spare_nodes import remove_unneeded_spare
 from shardlift.model import Health, SubStep
 
@@ -21,6 +21,5 @@ async def task_status_update(ctx: StepContext) -> Outcome:
         )
     await remove_unneeded_spare(ctx)
     ctx.check_lease()
-    await forget_errands(ctx)
-    await ctx.driver.discard(ctx.node, key=ctx.task_id)
+    await host_work(ctx.policy).finish(ctx)
     return Outcome(SubStep.TASK_STATUS_UPDATE.desc)

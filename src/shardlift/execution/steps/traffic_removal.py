@@ -48,7 +48,7 @@ async def traffic_removal(ctx: StepContext) -> Outcome:
     evidence: dict[str, object] = {"hook": str(hook.kind), "hook_said": answer}
     if pools is not None:
         evidence["pools"] = list(pools)
-    if await ctx.driver.process(ctx.node) is None:
+    if await ctx.hosts.process(ctx.node) is None:
         return Outcome(f"No client uses the node: {answer}. It is down, so nothing is in flight.", evidence)
     return await _wait_for_requests(ctx, hook, answer, evidence)
 

@@ -9,6 +9,7 @@ from typing import Annotated, Literal, TypeVar
 from fastapi import APIRouter, Query, Request
 from pydantic import BaseModel, Field
 
+from shardlift.hosts.kinds import kind_of
 from shardlift.model import Task, TaskKind
 from shardlift.server.auth.callers import Caller, Located
 from shardlift.server.bodies import native_parsed
@@ -183,7 +184,7 @@ def upgrade_request(found: Located) -> UpgradeRequest:
 
 
 def upgrade_request_of(found: Located, body: UpgradeBody) -> UpgradeRequest:
-    policy = asked_policy(found, body.policy, canary=found.cluster.adopted)
+    policy = asked_policy(found, body.policy, canary=kind_of(found.cluster.driver).canary)
     upgrade_type = UPGRADE_TYPES[body.upgrade_type] if body.upgrade_type else None
     given = body.model_dump(include={"image", "strategy", "backup_check", "load_check", "batch_size", "rehearse"})
     return UpgradeRequest(found.cluster.id, upgrade_type=upgrade_type, policy=policy, **given)

@@ -11,7 +11,7 @@ from fastapi import APIRouter, Depends, HTTPException, Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from shardlift.errors import RefusedError, ShardliftError, UsageError
-from shardlift.hosts.protocol import Driver
+from shardlift.hosts.protocol import Driver, Hosts
 from shardlift.model import Cluster, Image, Severity, Strategy, Task, TaskStatus, UpgradePathStatus
 from shardlift.server.auth.callers import key_of_token
 from shardlift.server.auth.limits import ThrottledError
@@ -244,7 +244,7 @@ def _request(visit: Visitor, cluster: Cluster, asked: Mapping[str, str]) -> Upgr
             f"there is no strategy {asked['strategy']!r}", remedy=f"choose one of {', '.join(Strategy)}"
         ) from None
     policy = policy_of(asked["canary"] == "yes", gates, [asked["window"]] if asked["window"] else [])
-    if not visit.service.backend.hosts(cluster).reaches:
+    if not isinstance(visit.service.backend.hosts(cluster), Driver):
         policy = replace(policy, by_hand=True)
     return UpgradeRequest(cluster.id, image=asked["image"], strategy=strategy, policy=policy)
 
@@ -255,10 +255,10 @@ def _targets(visit: Visitor, cluster: Cluster) -> list[Image]:
     return sorted(found.values(), key=lambda image: (image.engine is cluster.engine, image.version), reverse=True)
 
 
-def _hosts(hosts: Driver) -> str:
+def _hosts(hosts: Hosts) -> str:
     if hosts.inspects:
         return "First, a copy of each node starts with the new version on its host. This takes a minute."
-    if not hosts.reaches:
+    if not isinstance(hosts, Driver):
         return "Shardlift cannot log in to the hosts. It will say which commands to run there, and wait for you."
     return "The first node begins at once."
 

@@ -7,19 +7,15 @@ Shardlift cannot reach these hosts. A person or a program of the operator works 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 
 from shardlift.engine.protocol import Engine
-from shardlift.hosts.protocol import Driver, ProcessSeen
+from shardlift.hosts.protocol import Hosts, ProcessSeen
 from shardlift.model import Image, NewHost, Node
 
 
-class AdoptedHosts(Driver):
-    """Answers from the cluster. `open_engine` returns a client that this class closes. All work on hosts is refused."""
-
-    refusal = "Shardlift has adopted this cluster, and cannot reach its hosts"
-    remedy = "do this on the hosts yourself, with --by-hand or --host-command"
-    reaches = False
+class UnreachedHosts(Hosts):
+    """Answers from the cluster. `open_engine` returns a client that this class closes."""
 
     def __init__(self, open_engine: Callable[[], Engine]) -> None:
         self._open_engine = open_engine
@@ -47,9 +43,3 @@ class AdoptedHosts(Driver):
 
     async def log_tail(self, node: Node, lines: int = 40) -> tuple[str, ...]:
         return ()
-
-    async def discard(self, node: Node, *, key: str) -> None:
-        """Nothing: the person takes care of the disk."""
-
-    async def tidy(self, *, key: str, hosts: Collection[str] = ()) -> None:
-        """Nothing: Shardlift was not there."""

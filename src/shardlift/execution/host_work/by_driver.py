@@ -1,0 +1,180 @@
+"""Shardlift itself works on the host: over SSH, on this machine, or in the simulator."""
+
+from __future__ import annotations
+
+from shardlift.execution.context import BOOT_PAUSE_S, READING_REST, Outcome, StepContext, StepFailedError
+from shardlift.execution.ended import engine_ended
+from shardlift.execution.spare_nodes import take_over
+from shardlift.hosts.scripts import script_of
+from shardlift.model import Health, SubStep
+from shardlift.printed import named
+from shardlift.releases.built_in import is_built_in
+
+
+class ByDriver:
+    """It implements `HostWork`. The host knows what it has done for this task."""
+
+    async def backup(self, ctx: StepContext) -> Outcome:
+        ctx.check_lease()
+        backup = await ctx.driver.backup(ctx.node, key=ctx.task_id)
+        host = ctx.plan.host
+        if host is not None and host.address != ctx.node.address:  # bring what people have edited since the task began
+            await ctx.machines.move_in(ctx.node, host, key=ctx.task_id, zone=ctx.plan.to_zone, rehearse=False)
+        plugins = [f"{plugin.name} {plugin.version}" for plugin in backup.plugins]
+        return Outcome(
+            f"The backup has {len(backup.files)} files and {len(plugins)} plugin names, sha256 {backup.digest[:12]}.",
+            {"digest": backup.digest, "plugins": plugins},
+        )
+
+    async def stop(self, ctx: StepContext) -> Outcome:
+        await ctx.report({"waiting_for": "the engine process to end"})
+        ctx.check_lease()
+        stopped = await ctx.driver.stop(ctx.node, timeout_s=ctx.settings.stop_timeout_s)
+        evidence: dict[str, object] = {"killed": stopped.killed, "took_s": round(stopped.took_s, 3)}
+        if stopped.already:
+            return Outcome("The engine process had ended before.", evidence)
+        if stopped.killed:
+            return Outcome(
+                f"The engine process did not end within {ctx.settings.stop_timeout_s:.0f} s of SIGTERM and was killed.",
+                evidence,
+            )
+        return Outcome(f"The engine process ended {stopped.took_s:.1f} s after SIGTERM.", evidence)
+
+    async def errands(self, ctx: StepContext) -> Outcome:
+        evidence: dict[str, object] = {}
+        done = []
+        if ctx.policy.script:
+            evidence = await _run_script(ctx)
+            done.append(f"Your script {ctx.policy.script} has ended well after {evidence['took_s']} s.")
+        if ctx.policy.reboot:
+            begun_s = ctx.clock.elapsed_s()
+            await ctx.report({"waiting_for": "the host to reboot"})
+            ctx.check_lease()
+            await ctx.machines.reboot(ctx.node, key=ctx.task_id, timeout_s=ctx.settings.reboot_timeout_s)
+            evidence["reboot_s"] = round(ctx.clock.elapsed_s() - begun_s, 3)
+            done.append("The host has rebooted.")
+        return Outcome(" ".join(done), evidence)
+
+    async def replace(self, ctx: StepContext) -> Outcome:
+        if ctx.plan.fresh_data:
+            await _require_not_red(ctx)
+        ctx.check_lease()
+        if (host := ctx.plan.host) is not None:
+            if ctx.node.address != host.address:
+                await ctx.machines.set_enabled(ctx.node, key=ctx.task_id, enabled=False)
+                await ctx.relocate(host.address)
+            return Outcome(
+                f"The node goes on at {host.name} ({host.address}). Its old host keeps engine and data for now.",
+                {"host": host.name, "address": host.address, "fresh_data": True},
+            )
+        changed = await ctx.driver.switch(ctx.node, ctx.image, key=ctx.task_id, fresh_data=ctx.plan.fresh_data)
+        engine = f"The node's engine is {ctx.image.reference} ({ctx.image.display_name})"
+        if ctx.plan.takes_over:
+            await take_over(ctx)
+            return Outcome(
+                f"{engine}. It has the data folder of the spare node {ctx.plan.spare}, which has stopped.",
+                {"image_id": ctx.image.id, "fresh_data": False, "spare": ctx.plan.spare},
+            )
+        data = "its data path is empty" if ctx.plan.fresh_data else "it keeps its data path"
+        done = "" if changed else " Shardlift had already switched it."
+        return Outcome(f"{engine}, {data}.{done}", {"image_id": ctx.image.id, "fresh_data": ctx.plan.fresh_data})
+
+    async def restore(self, ctx: StepContext) -> Outcome:
+        ctx.check_lease()
+        if ctx.plan.host is not None:  # first of all: what the node needs must not be removed with the rest of the task
+            await ctx.machines.set_enabled(ctx.node, key=ctx.task_id, enabled=True)
+        restored = await ctx.driver.restore(ctx.node, ctx.image, key=ctx.task_id, zone=ctx.plan.to_zone)
+        diffs = restored.diffs
+        if ctx.plan.host is not None:
+            diffs += await ctx.machines.follow_move(ctx.node, ctx.plan.host, key=ctx.task_id)
+        parts = [
+            f"{len(restored.translated)} settings translated" if restored.translated else "no setting had to change"
+        ]
+        if ctx.plan.to_zone is not None:
+            parts.append(f"its zone is {ctx.plan.to_zone}")
+        if restored.kept:
+            parts.append(f"changed files carried over: {', '.join(restored.kept)}")
+        return Outcome(
+            f"The configuration is back: {'; '.join(parts)}.",
+            {"translated": list(restored.translated), "kept": list(restored.kept), "diffs": list(diffs)},
+        )
+
+    async def plugins(self, ctx: StepContext) -> Outcome:
+        before = ctx.evidence_of(SubStep.CONFIGURATION_BACKUP).get("plugins", [])
+        assert isinstance(before, list), "the backup writes a list"
+        now = await ctx.driver.plugins(ctx.node)
+        wanted = {name for one in before if not is_built_in(name := str(one).split(" ", 1)[0], ctx.image)}
+        missing = sorted(wanted - {plugin.name for plugin in now})
+        if missing:
+            raise StepFailedError(
+                "the target image lacks plugins that the node had",
+                evidence={"missing": missing},
+                remedy="use an image that has them, or remove them from the node's configuration, then retry",
+            )
+        return Outcome(
+            f"{len(now)} plugins are installed." if now else "Not needed: the node has no plugins.",
+            {"plugins": [f"{plugin.name} {plugin.version}" for plugin in now]},
+        )
+
+    async def start(self, ctx: StepContext) -> Outcome:
+        begun_s = ctx.clock.elapsed_s()
+        process = await ctx.driver.start(ctx.node)
+        await ctx.report({"waiting_for": "the engine to answer HTTP", "pid": process.pid})
+        look_at_s = 0.0
+        async for _ in ctx.rounds(ctx.settings.boot_timeout_s, pause_last_s=BOOT_PAUSE_S):
+            if await ctx.engine.answers(ctx.node.name):
+                boot_s = ctx.clock.elapsed_s() - begun_s
+                return Outcome(
+                    f"The engine runs as process {process.pid} and answers after {boot_s:.1f} s.",
+                    {"pid": process.pid, "started_at_s": process.started_at_s, "boot_s": round(boot_s, 3)},
+                )
+            asked_s = ctx.clock.elapsed_s()
+            if asked_s < look_at_s:
+                continue
+            alive = await ctx.hosts.process(ctx.node) is not None
+            look_at_s = asked_s + READING_REST * (ctx.clock.elapsed_s() - asked_s)  # the host needs its processor now
+            if not alive:
+                what = "the engine process ended before it answered"
+                remedy = "fix the cause that the log names, then retry: Shardlift repeats only this sub-step"
+                raise await engine_ended(ctx, ctx.node, what, remedy=remedy, pid=process.pid)
+        raise StepFailedError(
+            f"the engine did not answer within {ctx.settings.boot_timeout_s:.0f} s",
+            evidence={"pid": process.pid, "log": list(await ctx.hosts.log_tail(ctx.node))},
+            remedy="see the log; if the machine is only slow raise SHARDLIFT_BOOT_TIMEOUT_S, then retry",
+        )
+
+    async def finish(self, ctx: StepContext) -> None:
+        await ctx.driver.discard(ctx.node, key=ctx.task_id)
+
+
+async def _run_script(ctx: StepContext) -> dict[str, object]:
+    script = script_of(ctx.policy.script)
+    await ctx.report({"waiting_for": f"your script {ctx.policy.script} to end on the host"})
+    ctx.check_lease()
+    ended = await ctx.driver.run_script(
+        ctx.node,
+        script,
+        key=ctx.task_id,
+        environment={"SHARDLIFT_CLUSTER": ctx.cluster.name, "SHARDLIFT_NODE": ctx.node.name},
+        timeout_s=ctx.settings.host_command_timeout_s,
+    )
+    evidence: dict[str, object] = {"exit_code": ended.code, "took_s": ended.took_s, "output": ended.output}
+    if ended.code != 0:
+        end = "did not end in time" if ended.code is None else f"ended with code {ended.code}"
+        raise StepFailedError(
+            f"your script {ctx.policy.script} {end} on the host of {named(ctx.node.name)}{ended.said}",
+            evidence=evidence,
+            remedy="repair the script or the host, then retry: Shardlift runs it again there",
+        )
+    return evidence
+
+
+async def _require_not_red(ctx: StepContext) -> None:
+    """Other nodes serve all shards of this node, so the cluster must not be red without it."""
+    health = await ctx.engine.health()
+    if health.status is Health.RED:
+        raise StepFailedError(
+            "the cluster is red while the node is down, so the node keeps its data",
+            evidence={"unassigned": health.unassigned},
+            remedy="start the node again with its old engine, see what is missing, then retry",
+        )

@@ -1,0 +1,161 @@
+"""A person works on the host (`--by-hand`), and may take any time. Until the stop, the node works as usual."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
+
+from shardlift.errors import EngineError, SameNameError
+from shardlift.execution.astray import astray
+from shardlift.execution.context import (
+    READING_REST,
+    AbortedError,
+    Outcome,
+    StepContext,
+    StepFailedError,
+    SuspendedError,
+)
+from shardlift.execution.danger import danger
+from shardlift.execution.host_work.by_others import ByOthers, arrival, has_stopped, members_of
+from shardlift.model import ALLOCATION_ENABLE, NodeSeen, SubStep, Wait, WaitKind, paused
+from shardlift.planning.by_hand import instruction, replacement_instruction, restart_instruction
+from shardlift.printed import named
+
+
+class ByHand(ByOthers):
+    """It implements `HostWork`. The person does everything between stop and start."""
+
+    async def stop(self, ctx: StepContext) -> Outcome:
+        todo, watch = "", _Watch(ctx)
+        async for _ in ctx.rounds(math.inf):
+            await _respect_wishes(ctx)
+            async with _asking(ctx, _respect_wishes):
+                members = await members_of(ctx)
+                if members is None:
+                    continue
+                member = members.get(ctx.node.name)
+                if has_stopped(ctx, member):
+                    return Outcome("Someone has stopped the node.", {"todo": todo})
+                todo = _todo(ctx, member)
+                if await watch.may_stop():
+                    then = "Shardlift continues when the node is back"
+                    await _ask(ctx, f"you: on {named(ctx.node.name)}, {todo}. {then}", todo)
+        raise AssertionError("such a wait has no end")
+
+    async def replace(self, _ctx: StepContext) -> Outcome:
+        return Outcome("Left to the person who works on the host.")
+
+    errands = replace
+
+    async def start(self, ctx: StepContext) -> Outcome:
+        """If the old version runs again, for example after a reboot of the host, the person has to stop it again."""
+        todo, watch = str(ctx.evidence_of(SubStep.NODE_SHUTDOWN).get("todo") or _todo(ctx, None)), _Watch(ctx)
+        async for _ in ctx.rounds(math.inf):
+            async with _asking(ctx, _respect_abort):
+                members = await members_of(ctx)
+                member = None if members is None else members.get(ctx.node.name)
+                if back := await arrival(ctx, member):
+                    return back
+                await _respect_abort(ctx)
+                if member is not None and has_stopped(ctx, member):
+                    if await watch.may_stop():
+                        running = f"{member.engine}:{member.version}"
+                        reason = f"you: {named(ctx.node.name)} came back as {running}, not as {ctx.image.reference}"
+                        await _ask(ctx, f"{reason}: {todo}", todo)
+                elif gone := await _others_down(ctx, members):
+                    state = "does not answer; if it has stopped," if members is None else "has stopped, too;"
+                    await _ask(ctx, f"you: {', '.join(map(named, gone))} {state} start it again at once", "")
+                elif members is not None and (why := await astray(ctx.engine, ctx.node, ctx.cluster.nodes, members)):
+                    await _ask(ctx, f"you: {why}", "")
+                else:
+                    await _ask(ctx, f"{named(ctx.node.name)} to come back as {ctx.image.reference}", todo)
+        raise AssertionError("such a wait has no end")
+
+
+class _Watch:
+    """Looks whether the running node may stop, and asks a person to wait if it may not."""
+
+    def __init__(self, ctx: StepContext) -> None:
+        self._ctx = ctx
+        self._problem: StepFailedError | None = None
+        self._held: bool | None = None
+        self._look_at_s = -math.inf
+
+    async def may_stop(self) -> bool:
+        ctx, begun_s = self._ctx, self._ctx.clock.elapsed_s()
+        if begun_s >= self._look_at_s:
+            self._problem = await danger(ctx)
+            if self._problem is None and await ctx.engine.snapshot_runs():
+                self._problem = StepFailedError("a snapshot is running, and would be incomplete without the node")
+            self._look_at_s = begun_s + READING_REST * (ctx.clock.elapsed_s() - begun_s)
+            await self._hold(held=self._problem is None)
+        if self._problem is not None:
+            await _ask(ctx, f"you: leave {named(ctx.node.name)} running for now: {self._problem.message}", "")
+        return self._problem is None
+
+    async def _hold(self, *, held: bool) -> None:
+        """Hold the allocation only while the node may stop. Otherwise the missing replicas could not return."""
+        if held is self._held:
+            return
+        self._held = held
+        if held and self._ctx.strategy.keeps_data:
+            await self._ctx.undo_log.set_value(ALLOCATION_ENABLE, "primaries")
+        elif not held:
+            await self._ctx.undo_log.restore(key=ALLOCATION_ENABLE)
+
+
+def _todo(ctx: StepContext, member: NodeSeen | None) -> str:
+    if not ctx.replaced:
+        return restart_instruction(member, ctx.image, ctx.policy)
+    if ctx.plan.host is not None or ctx.plan.fresh_data:
+        return replacement_instruction(ctx.image, ctx.plan)
+    return instruction(member, ctx.image)
+
+
+async def _ask(ctx: StepContext, reason: str, todo: str) -> None:
+    """Show what a person has to do, for as long as they do not."""
+    evidence = {"task_id": ctx.task_id, "node": ctx.node.name, "todo": todo}
+    await ctx.report(Wait(WaitKind.HOST, reason, evidence).as_progress())
+
+
+@asynccontextmanager
+async def _asking(ctx: StepContext, respect: Callable[[StepContext], Awaitable[None]]) -> AsyncIterator[None]:
+    """Ask the person to rename a node if several have one name."""
+    try:
+        yield
+    except SameNameError as error:
+        await respect(ctx)
+        await _ask(ctx, f"you: {error.message}. {error.remedy}", "")
+
+
+async def _respect_wishes(ctx: StepContext) -> None:
+    """Raise AbortedError or SuspendedError if somebody wants it. The node still runs."""
+    control = await ctx.control()
+    if control.aborting:
+        raise AbortedError("someone aborted the task before the node was stopped")
+    if control.paused:
+        # Until someone resumes the task, the node takes part as usual. Without an answer, the pause begins later.
+        with suppress(EngineError):
+            await ctx.undo_log.restore(key=ALLOCATION_ENABLE)
+            await ctx.load_balancer.restore()
+            raise SuspendedError(paused(ctx.task_id))
+
+
+async def _respect_abort(ctx: StepContext) -> None:
+    """End the task if somebody wants it. The node is down, and perhaps nobody can start it."""
+    if (await ctx.control()).aborting:
+        raise StepFailedError(
+            f"someone aborted the task while {named(ctx.node.name)} was not back as {ctx.image.reference}",
+            remedy=f"start {named(ctx.node.name)} again; then begin a new upgrade",
+        )
+
+
+async def _others_down(ctx: StepContext, members: Mapping[str, NodeSeen] | None) -> list[str]:
+    """Return the other nodes that are down. Without a master, only the nodes themselves know."""
+    others = [node.name for node in ctx.cluster.nodes if node.name not in ctx.away]
+    if members is not None:
+        return [name for name in others if name not in members]
+    answers = await asyncio.gather(*map(ctx.engine.answers, others))
+    return [name for name, answer in zip(others, answers, strict=True) if not answer]

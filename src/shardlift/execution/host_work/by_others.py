@@ -1,0 +1,47 @@
+"""What a person and a program have in common. Shardlift sees their work in the cluster, and takes nobody's word."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from shardlift.errors import EngineError, SameNameError
+from shardlift.execution.context import (
+    Outcome,
+    StepContext,
+)
+from shardlift.model import NodeSeen, SubStep
+
+
+class ByOthers:
+    """They take care of files and plugins while they replace the engine."""
+
+    async def backup(self, _ctx: StepContext) -> Outcome:
+        return Outcome("Left to the person or the program that works on the host.")
+
+    restore = plugins = finish = backup
+
+
+async def members_of(ctx: StepContext) -> Mapping[str, NodeSeen] | None:
+    """Return the members by name. None if the cluster does not answer: silence does not mean that a node is down."""
+    try:
+        return {member.name: member for member in await ctx.engine.nodes()}
+    except SameNameError:
+        raise
+    except EngineError:
+        return None
+
+
+def has_stopped(ctx: StepContext, member: NodeSeen | None) -> bool:
+    """Whether the process that the safety check has seen is gone. A new one may run already."""
+    return member is None or member.ephemeral_id != ctx.evidence_of(SubStep.SAFETY_CHECK).get("ephemeral_id")
+
+
+async def arrival(ctx: StepContext, member: NodeSeen | None) -> Outcome | None:
+    """Return the end of the start once the node is in the cluster as a new process with the target version."""
+    if member is None or not has_stopped(ctx, member):
+        return None
+    if (member.engine, member.version) != (ctx.image.engine, ctx.image.version):
+        return None
+    if ctx.plan.host is not None:
+        await ctx.relocate(member.address.rpartition("/")[2].rpartition(":")[0].strip("[]"))
+    return Outcome(f"The node is back as {member.engine} {member.version}.")

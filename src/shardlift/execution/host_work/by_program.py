@@ -1,0 +1,136 @@
+"""The operator's program works on the host (`--host-command`). Shardlift runs it once for each action."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import datetime, timedelta
+
+from shardlift.errors import SameNameError
+from shardlift.execution.context import (
+    Outcome,
+    StepContext,
+    StepFailedError,
+)
+from shardlift.execution.host_work.by_others import ByOthers, arrival, has_stopped, members_of
+from shardlift.home import home_id
+from shardlift.model import NodeSeen
+from shardlift.printed import named
+from shardlift.program import run_program
+
+# While the program runs, the progress of the sub-step has these: the home whose server runs it, and until when it may
+# run. If this server is lost, the program goes on, and only a server of the same home sees its end.
+_HOME, _UNTIL = "program_home", "program_until"
+# The clocks of two machines may differ by so much.
+_CLOCKS_S = 30
+
+
+def program_in(progress: Mapping[str, object]) -> Mapping[str, object]:
+    """Return what the progress of an interrupted sub-step says about a program that may still run."""
+    return {key: progress[key] for key in (_HOME, _UNTIL) if key in progress}
+
+
+class ByProgram(ByOthers):
+    """It implements `HostWork`."""
+
+    async def stop(self, ctx: StepContext) -> Outcome:
+        evidence = await _run(ctx, "stop")
+        async for _ in ctx.rounds(ctx.settings.stop_timeout_s):
+            members = await _members(ctx)
+            if members is not None and has_stopped(ctx, members.get(ctx.node.name)):
+                return Outcome("Your program has stopped the node.", evidence)
+        raise StepFailedError(
+            f"your program ended well, but {named(ctx.node.name)} is still in the cluster after "
+            f"{ctx.settings.stop_timeout_s:.0f} s",
+            remedy="run the program by hand with SHARDLIFT_ACTION=stop, see what it does, then retry",
+        )
+
+    async def errands(self, ctx: StepContext) -> Outcome:
+        wanted = {"run": bool(ctx.policy.script), "reboot": ctx.policy.reboot}
+        return Outcome(
+            "Your program has done what you wanted while the node was away.",
+            {action: await _run(ctx, action) for action, asked in wanted.items() if asked},
+        )
+
+    async def replace(self, ctx: StepContext) -> Outcome:
+        return Outcome(f"Your program has installed {ctx.image.reference}.", await _run(ctx, "install"))
+
+    async def start(self, ctx: StepContext) -> Outcome:
+        evidence, limit_s, member = await _run(ctx, "start"), ctx.settings.boot_timeout_s, None
+        async for _ in ctx.rounds(limit_s):
+            member = (await _members(ctx) or {}).get(ctx.node.name)
+            if back := await arrival(ctx, member):
+                return Outcome(back.desc, evidence)
+        state = "did not come back" if member is None else f"came back as {member.engine} {member.version}"
+        raise StepFailedError(
+            f"your program has started the node, but it {state} within {limit_s:.0f} s",
+            evidence=evidence,
+            remedy=f"see the node's log, bring it back as {ctx.image.reference}, then retry",
+        )
+
+
+async def _members(ctx: StepContext) -> Mapping[str, NodeSeen] | None:
+    try:
+        return await members_of(ctx)
+    except SameNameError as error:  # a program cannot rename a node
+        raise StepFailedError(error.message, remedy=f"{error.remedy}; then retry") from None
+
+
+async def _run(ctx: StepContext, action: str) -> dict[str, object]:
+    """Run the program for this node. Return exit code, duration and output. Raises StepFailedError."""
+    command, home = ctx.policy.host_command, home_id(ctx.settings.home)
+    if ctx.other_program.get(_HOME, home) != home:
+        await _wait_for_other(ctx)
+    limit_s = ctx.settings.host_command_timeout_s
+    until = ctx.clock.now() + timedelta(seconds=limit_s + _CLOCKS_S)
+    what = f"your program {command[0]} to {action} the node"
+    await ctx.report({"waiting_for": what, _HOME: home, _UNTIL: until.isoformat()})
+    folder = ctx.settings.home / "host-commands"
+    folder.mkdir(mode=0o700, exist_ok=True)
+    environment = {
+        "SHARDLIFT_ACTION": action,
+        "SHARDLIFT_CLUSTER": ctx.cluster.name,
+        "SHARDLIFT_NODE": ctx.node.name,
+        "SHARDLIFT_ADDRESS": ctx.node.address,
+        "SHARDLIFT_ENGINE": str(ctx.image.engine),
+        "SHARDLIFT_VERSION": str(ctx.image.version),
+        "SHARDLIFT_SCRIPT": ctx.policy.script,
+        "SHARDLIFT_HOST_NAME": "" if ctx.plan.host is None else ctx.plan.host.name,
+        "SHARDLIFT_ZONE": ctx.zone,
+    }
+    ctx.check_lease()
+    try:
+        ended = await run_program(
+            command,
+            folder / f"{ctx.node.id}.log",
+            timeout_s=limit_s,
+            environment=environment,
+        )
+    except OSError as error:
+        raise StepFailedError(
+            f"Shardlift cannot run {command[0]}: {error.strerror or error}",
+            remedy="make it executable for the user that `shardlift serve` runs as, then retry",
+        ) from None
+    evidence: dict[str, object] = {
+        "action": action,
+        "exit_code": ended.code,
+        "took_s": round(ended.took_s, 3),
+        "output": ended.output,
+    }
+    if ended.code != 0:
+        end = "did not end in time" if ended.code is None else f"ended with code {ended.code}"
+        raise StepFailedError(
+            f"your program {command[0]} should {action} {named(ctx.node.name)}, but it {end}{ended.said}",
+            evidence=evidence,
+            remedy="fix the cause, then retry: Shardlift runs the program again",
+        )
+    await ctx.report({"waiting_for": "the cluster to see what your program did"})
+    return evidence
+
+
+async def _wait_for_other(ctx: StepContext) -> None:
+    """Wait for as long as the program of a lost server may run. Two at once could break the host."""
+    until = datetime.fromisoformat(str(ctx.other_program[_UNTIL]))
+    reason = f"your program, which a lost server has started: it may run until {until:%H:%M:%S} UTC"
+    await ctx.report({"waiting_for": reason, **ctx.other_program})
+    async for _ in ctx.rounds((until - ctx.clock.now()).total_seconds()):
+        pass

@@ -1,0 +1,39 @@
+"""The kinds of clusters, by the name of their driver. Other code reads what holds for a kind, and not its name."""
+
+from dataclasses import dataclass
+
+from shardlift.errors import UsageError
+from shardlift.model import ADOPTED, SSH
+
+
+@dataclass(frozen=True, slots=True)
+class Kind:
+    """What holds without a look at the hosts.
+
+    `owned`: Shardlift creates and deletes such clusters, with up to `nodes_max` nodes. It only adopts all others.
+    `real`: they have engines and data. `canary`: by default, the first node waits for approval. `sited`: only servers
+    in their network reach the hosts.
+    """
+
+    owned: bool = False
+    nodes_max: int = 0
+    real: bool = True
+    canary: bool = False
+    sited: bool = False
+
+
+KINDS = {
+    "local": Kind(owned=True, nodes_max=200),
+    "sim": Kind(owned=True, nodes_max=1000, real=False),
+    ADOPTED: Kind(canary=True),
+    SSH: Kind(canary=True, sited=True),
+}
+OWNED = tuple(name for name, kind in KINDS.items() if kind.owned)
+
+
+def kind_of(driver: str) -> Kind:
+    if driver not in KINDS:
+        raise UsageError(
+            f"no driver {driver!r}", field="driver", value=driver, remedy=f"choose one of: {', '.join(OWNED)}"
+        )
+    return KINDS[driver]

@@ -1,0 +1,183 @@
+"""The verbs of the host agent that every node has, be it a systemd unit or a folder on this machine."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import hashlib
+import re
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from functools import cache
+from importlib import resources
+from typing import Self
+
+from shardlift.errors import DriverError
+from shardlift.hosts.protocol import Backup, Completed, Host, HostUnreachableError, ProcessSeen
+from shardlift.model import PluginSeen
+
+CAUSE, _REMEDY = "shardlift-host: ", "remedy: "
+_NO_FILE = 3
+_CALL_S = 60.0
+_SILENT_S = 60.0  # a virtual machine reboots in half a minute
+_PAUSE_S = 2.0
+
+
+class UnitState(StrEnum):
+    """Whether an engine runs. A unit that waits for its start is `starting`."""
+
+    RUNNING = "running"
+    STARTING = "starting"
+    STOPPING = "stopping"
+    STOPPED = "stopped"
+    FAILED = "failed"
+
+
+@dataclass(frozen=True, slots=True)
+class UnitProcess:
+    """`pid` is 0 without a process. `started_at_s` is in seconds since 1970, None if the unit never ran.
+
+    `result` is systemd's word for the last end, such as `success`, `exit-code`, `signal` or `oom-kill`.
+    """
+
+    state: UnitState
+    pid: int
+    started_at_s: float | None
+    result: str
+
+    @property
+    def living(self) -> ProcessSeen | None:
+        return ProcessSeen(self.pid, self.started_at_s or 0) if self.pid else None
+
+
+@cache
+def joined(*parts: str) -> bytes:
+    """Return the program that consists of these files of `shell/`."""
+    return b"\n".join((resources.files(__package__) / "shell" / f"{part}.sh").read_bytes() for part in parts)
+
+
+class NodeAgent(ABC):
+    """Every call can be repeated.
+
+    All calls raise DriverError with cause and remedy, and HostUnreachableError if nobody knows what happened.
+    """
+
+    silent_s = 0.0
+
+    def __init__(self, host: Host) -> None:
+        self.host = host
+
+    @property
+    def patient(self) -> Self:
+        """The same agent, which asks again while the host is silent, up to a minute. It never guesses."""
+        other = copy.copy(self)
+        other.silent_s = _SILENT_S
+        return other
+
+    async def process(self, unit: str) -> UnitProcess:
+        return Answer(await self._call("process", unit)).process()
+
+    async def backup(self, key: str, unit: str) -> Backup:
+        """Save the configuration folder. It stays as it is once `install` or `write` has this key."""
+        answer = Answer(await self._call("backup", key, unit, timeout_s=300))
+        return Backup(answer.text("digest"), answer.texts("file"), answer.plugins(), answer.texts("link"))
+
+    async def plugins(self, unit: str) -> tuple[PluginSeen, ...]:
+        return Answer(await self._call("plugins", unit)).plugins()
+
+    async def stop(self, unit: str) -> None:
+        """Begin to stop the engine. `process` says when it has stopped."""
+        await self._call("stop", unit)
+
+    async def kill(self, unit: str) -> None:
+        """Send SIGKILL to all processes of the unit."""
+        await self._call("kill", unit)
+
+    async def read(self, unit: str, name: str) -> bytes | None:
+        """Return a file of the configuration folder, None if there is no such file."""
+        return await self._read("read", unit, name)
+
+    async def saved(self, key: str, unit: str, name: str) -> bytes | None:
+        """Return a file of the backup, None if it has no such file."""
+        return await self._read("saved", key, unit, name)
+
+    async def write(self, key: str, unit: str, name: str, content: bytes) -> None:
+        """Replace a file of the configuration folder at once. It keeps its owner and mode. Requires a backup."""
+        await self._call("write", key, unit, name, hashlib.sha256(content).hexdigest(), stdin=content)
+
+    async def log(self, unit: str, lines: int) -> tuple[str, ...]:
+        """Return the last lines of the engine's log, and then those of the journal."""
+        return tuple((await self._call("log", unit, str(lines))).decode(errors="replace").splitlines())
+
+    async def as_user(self, argv: Sequence[str], stdin: bytes = b"") -> Completed:
+        """Run a command beside the agent, as the user that logs in."""
+        return await self._heard(lambda: self.host.run(argv, stdin=stdin, timeout_s=_CALL_S))
+
+    @abstractmethod
+    async def _run(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> Completed:
+        """Run a verb once."""
+
+    async def _read(self, *words: str) -> bytes | None:
+        ended = await self._heard(lambda: self._run(words, b"", _CALL_S))
+        return None if ended.code == _NO_FILE else self._checked(ended)
+
+    async def _call(self, *words: str, stdin: bytes = b"", timeout_s: float = _CALL_S) -> bytes:
+        return self._checked(await self._heard(lambda: self._run(words, stdin, timeout_s)))
+
+    async def _heard(self, work: Callable[[], Awaitable[Completed]]) -> Completed:
+        until_s = now_s() + self.silent_s
+        while True:
+            try:
+                return await work()
+            except HostUnreachableError:
+                if now_s() >= until_s:
+                    raise
+            await asyncio.sleep(_PAUSE_S)
+
+    def _checked(self, ended: Completed) -> bytes:
+        if ended.code == 0:
+            return ended.stdout
+        lines = ended.stderr.splitlines()
+        cause = next((line.removeprefix(CAUSE) for line in lines if line.startswith(CAUSE)), "")
+        remedy = next((line.removeprefix(_REMEDY) for line in lines if line.startswith(_REMEDY)), None)
+        if not cause:
+            cause = f"the host agent ended with {ended.code} and said: {ended.stderr.strip()[-300:] or 'nothing'}"
+            remedy = "retry; if it happens again, report these words"
+        raise DriverError(f"{self.host.name}: {cause}", remedy=remedy)
+
+
+class Answer:
+    """Lines of a name and its values, separated by tabs."""
+
+    def __init__(self, stdout: bytes) -> None:
+        self._lines = [line.split("\t") for line in stdout.decode(errors="replace").split("\n") if line]
+
+    def rows(self, name: str) -> list[list[str]]:
+        return [values for found, *values in self._lines if found == name]
+
+    def row(self, name: str, length: int) -> list[str]:
+        """Return the first line of this name. Missing values are empty."""
+        return [*next(iter(self.rows(name)), ()), *[""] * length][:length]
+
+    def text(self, name: str) -> str:
+        return self.row(name, 1)[0]
+
+    def texts(self, name: str) -> tuple[str, ...]:
+        return tuple(values[0] for values in self.rows(name))
+
+    def plugins(self, whose: str | None = None) -> tuple[PluginSeen, ...]:
+        return tuple(PluginSeen(name, version) for name, version, of in self.rows("plugin") if whose in (None, of))
+
+    def process(self) -> UnitProcess:
+        state, pid, started, result = map(self.text, ("state", "pid", "started_at_s", "result"))
+        return UnitProcess(UnitState(state), int(pid or 0), number(started), result)
+
+
+def number(text: str) -> float | None:
+    return float(text) if re.fullmatch(r"\d+(\.\d+)?", text) else None
+
+
+def now_s() -> float:
+    return asyncio.get_running_loop().time()

@@ -1,0 +1,42 @@
+"""The host agents that one SSH login reaches."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+
+from shardlift.hosts.agent import EngineFound, HostAgent
+from shardlift.hosts.command_log import CommandLog
+from shardlift.hosts.ssh import SshHosts
+from shardlift.model import SshLogin
+from shardlift.settings import Settings
+
+_HOSTS_AT_ONCE = 20
+
+
+class ReachedHosts:
+    """The hosts of one login, and the agent of each."""
+
+    def __init__(self, login: SshLogin, settings: Settings) -> None:
+        self._log = CommandLog(settings.home)
+        self._connections = SshHosts(login, config=settings.ssh_config, log=self._log)
+        self._agents: dict[str, HostAgent] = {}
+
+    def agent(self, address: str) -> HostAgent:
+        if address not in self._agents:
+            self._agents[address] = HostAgent(self._connections.host(address))
+        return self._agents[address]
+
+    async def find_engines(self, nodes: Mapping[str, tuple[str, int]]) -> Mapping[str, EngineFound]:
+        """Return how each node is installed, by its name. `nodes`: the address and the process id that each reports."""
+        free = asyncio.Semaphore(_HOSTS_AT_ONCE)
+
+        async def find(address: str, pid: int) -> EngineFound:
+            async with free:
+                return await self.agent(address).find(pid)
+
+        return dict(zip(nodes, await asyncio.gather(*(find(*node) for node in nodes.values())), strict=True))
+
+    async def close(self) -> None:
+        await self._connections.close()
+        self._log.close()

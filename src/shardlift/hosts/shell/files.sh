@@ -1,0 +1,117 @@
+# --- the files of a node, be it a systemd unit or a folder. This part needs neither Linux nor GNU's programs.
+# Each kind of node has its own describe, as_engine, as_writer, locate, owner, is_unchanged, remember and ALIKE.
+#
+# The service user can change its own folders at any moment, and put links there. So root never opens, follows or
+# deletes a name in them. `as_engine` does such work as the service user, and root only reads the pipe.
+set -uf
+PATH=/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C TZ=UTC
+export PATH LC_ALL TZ
+umask 077
+SHA256='command -v sha256sum >/dev/null || sha256sum() { shasum -a 256; }'
+eval "$SHA256"
+PART_BYTES=16777216 # of a file that Shardlift sends or reads
+
+fail() { # CAUSE REMEDY [CODE]
+    printf 'shardlift-host: %s\nremedy: %s\n' "$1" "$2" >&2
+    exit "${3:-1}"
+}
+
+put() { # NAME VALUE ...: one line of the answer; names of files can have tabs and newlines
+    line=$1 && shift
+    for value in "$@"; do
+        case $value in *[[:cntrl:]]*) value=$(printf %s "$value" | tr '[:cntrl:]' '?') ;; esac
+        line="$line	$value"
+    done
+    printf '%s\n' "$line"
+}
+
+free() { # PATH: print the free bytes and the mount point of the file system
+    df -Pk -- "$1" 2>/dev/null | awk 'NR == 2 { printf "%.0f %s\n", $4 * 1024, $6 }'
+}
+
+room() { # PATH BYTES PURPOSE
+    # shellcheck disable=SC2046 # two words
+    set -- "$2" "$3" $(free "$1")
+    test "$3" -ge "$1" ||
+        fail "the disk at $4 is too full: $2 needs $(($1 / 1048576 + 1)) MiB, and $(($3 / 1048576)) MiB are free" \
+            "free $((($1 - $3) / 1048576 + 1)) MiB at $4"
+}
+
+plugins() { # one line each: plugin NAME VERSION extra|packaged
+    set +f
+    for folder in "$home"/plugins/*/; do
+        set -f
+        file=${folder}plugin-descriptor.properties number=$(as_engine sed -n 's/^version=//p' "$file" 2>/dev/null)
+        test -n "$number" || continue
+        folder=${folder%/}
+        # The next archive must have all plugins of the present one: `unpack_archive` checks this.
+        case $kind-$(owner "$file") in archive* | *-deb* | *-rpm*) whose=packaged ;; *) whose=extra ;; esac
+        put plugin "${folder##*/}" "$number" $whose
+    done
+    set -f
+}
+
+is_backup_due() { # Until Shardlift changes something, a person's last edit belongs to the backup, but no lost settings.
+    test -e "$saved" && test -e "$task/$unit/plugins" || return 0
+    { ! test -e "$task/$unit/changed" || is_unchanged; } &&
+        as_engine test -e "$conf/opensearch.yml" -o -e "$conf/elasticsearch.yml"
+}
+
+backup() {
+    describe
+    mkdir -p "$task/$unit"
+    saved=$task/$unit/config.tar
+    if is_backup_due; then
+        case $(tar --version 2>&1) in *'(GNU tar)'*) set -- --ignore-failed-read ;; esac
+        as_engine tar -C "$conf" "$@" -cf - . 2>/dev/null >"$saved.new" && sync "$saved.new" || {
+            rm -f "$saved.new"
+            room "$task" 104857600 "the backup"
+            fail "the user $user cannot read $conf, or it is too large for a backup" \
+                "let this user read the configuration, and move all other files out of it"
+        }
+        mv "$saved.new" "$saved"
+        remember
+    fi
+    names=$(tar -tf "$saved") || fail "the backup $saved is damaged" "delete it, then retry"
+    put digest "$({ printf %s "$names" && tar -xOf "$saved"; } | sha256sum | cut -c 1-64)"
+    printf '%s\n' "$names" | sed -n 's,^\./\(.*[^/]\)$,file	\1,p' | sort
+    as_engine sh -c 'cd "$1" && find . -type l' sh "$conf" 2>/dev/null | sed -n 's,^\./,link	,p'
+    cat "$task/$unit/plugins"
+}
+
+need_backup() {
+    test -e "$task/$unit/config.tar" ||
+        fail "the configuration of $unit has no backup for $key" "run this first: backup $key $unit"
+}
+
+read_file() {
+    describe
+    as_engine test -f "$conf/$name" || fail "$conf has no file $name" "list the folder: ls -l $conf" 3
+    as_engine head -c $PART_BYTES "$conf/$name" ||
+        fail "the user $user cannot read $conf/$name" "let this user read the file"
+}
+
+saved_file() {
+    need_backup
+    tar -xOf "$task/$unit/config.tar" "./$name" 2>/dev/null ||
+        fail "the backup $key has no file $name" "list the backup: backup $key $unit" 3
+}
+
+# The file appears as a whole or not at all. The digest shows whether the connection was lost before the end.
+REPLACE='cd "$1" && test ! -L "$2" && rm -f ".$2.new" && cat >".$2.new" || exit
+if test "$(sha256sum <".$2.new" | cut -c 1-64)" != "$3"; then
+    rm -f ".$2.new" && echo "the content is incomplete" && exit 1
+fi
+eval "$4" && sync ".$2.new" && mv -f ".$2.new" "$2"'
+
+write_file() { # SHA256
+    need_backup
+    : >"$task/$unit/changed"
+    locate
+    output=$(as_writer "$folder" sh -c "$SHA256; $REPLACE" sh "$folder" "${name##*/}" "$1" "$ALIKE" 2>&1) || {
+        room "$conf" 65536 "the file $name"
+        fail "the agent cannot replace $conf/$name${output:+: $output}" \
+            "check that it is a plain file, and that $user may write there"
+    }
+    echo "$1 $name" >>"$task/$unit/written"
+}

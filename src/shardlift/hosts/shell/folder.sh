@@ -1,0 +1,222 @@
+# --- a node without systemd: a folder with a pid file, as `cluster create` makes it (layout.py).
+# The folder stands in the place of UNIT. Shardlift runs this part with its own rights, and never installs it for sudo:
+# it trusts its arguments. Besides process, stop, kill, log, plugins, backup, read, saved and write, it has:
+#
+#     start FOLDER IMAGE NAME=VALUE ... PROGRAM ...   start the engine unless it runs, and answer like `process`
+#     remove KEY FOLDER NAME                          delete a configuration file
+BACKUP_BLOCKS=524288 # 256 MiB
+CONSOLE_BYTES=8388608 TAIL_BYTES=131072
+ALIKE='chmod 640 ".$2.new"'
+
+become() { # FOLDER: if we are root, work as its owner. While a node changes its user, its folders have two.
+    user=$(id -u) identity=
+    test "$user" = 0 || return 0
+    # shellcheck disable=SC2046 # user and group
+    set -- $(stat -L -c '%u %g' -- "$1" "$conf" "$node/logs" 2>/dev/null | grep -v '^0 ') 65534 65534
+    id "$1" >/dev/null 2>&1 && groups=init || groups=clear
+    user=$1 identity="setpriv --reuid $1 --regid $2 --$groups-groups --"
+}
+
+# shellcheck disable=SC2086 # several words
+as_engine() { if test -z "$identity"; then "$@"; else timeout 30 $identity "$@"; fi 9>&-; }
+
+as_writer() { shift && as_engine "$@"; }
+
+describe() { become "$conf"; }
+
+owner() { echo archive; }
+
+is_unchanged() { false; }
+
+locate() { folder=$conf/$name folder=${folder%/*} && as_engine mkdir -p "$folder"; }
+
+remember() { # only once, because the node may have its new engine by now
+    test ! -e "$task/$unit/plugins" || return 0
+    plugins >"$task/$unit/plugins"
+    note backup "\"key\": \"$key\""
+}
+
+note() { # EFFECT FACTS: a line of host.log, which proves what Shardlift did here, and how often
+    printf '{"time": "%s", "effect": "%s", %s}\n' "$(date +%FT%T+00:00)" "$1" "$2" >>"$node/host.log"
+}
+
+lock() { ! command -v flock >/dev/null || flock "$@"; } # without flock, the engine's lock on its data remains
+
+take_turn() { # an agent goes on if Shardlift is killed, and the next one waits for it
+    test -d "$node/run" || return 0
+    exec 9>>"$node/run/turn.lock"
+    lock 9
+}
+
+# --- its process
+
+mark_of() { # PID: print what no later process with this pid has; fail if it has ended
+    if test ! -r /proc/self/stat; then
+        # shellcheck disable=SC2046 # several words
+        set -- $(unset TZ && ps -o stat=,lstart= -p "$1")
+        case ${1-Z} in Z*) return 1 ;; *) shift && echo "$*" && return ;; esac
+    fi
+    fields=$(cat "/proc/$1/stat" 2>/dev/null) && read -r boot </proc/sys/kernel/random/boot_id || return
+    # shellcheck disable=SC2086 # several words
+    set -- ${fields##*)}
+    case $1-${18} in [ZX]-[01]) return 1 ;; esac # a zombie with threads still has its files open
+    echo "$boot:${20}"
+}
+
+processes() { # print pid, parent and session of each living process
+    (set +f && grep -asH '' /proc/[0-9]*/stat) |
+        awk '{ split($0, path, "/"); sub(/.*\) /, "") } NF > 40 && ($1 !~ /[ZX]/ || $18 > 1) { print path[3], $2, $4 }'
+}
+
+recorded() { # NAME: set value to that of pid.json
+    case $record in *"\"$1\": "*) value=${record#*"\"$1\": "} value=${value#\"} value=${value%%[\",\}]*} ;; *) value= ;; esac
+}
+
+look() { # set state, pid, mark and started. `session`: that of the last engine that we have started.
+    record=$(cat "$node/run/pid.json" 2>/dev/null) state=running
+    recorded pid && pid=$value session=$value
+    recorded mark && mark=$value
+    recorded started_at_s && started=$value
+    test -z "$mark" || test "$(mark_of "$pid")" != "$mark" || return 0
+    become "$node/data"
+    pid=$(holder) || exit
+    if test -n "$(orphans)"; then
+        pid=${pid:-0} state=stopping
+    elif test -n "$pid" && mark=$(mark_of "$pid"); then # a person has started it, perhaps in their own session
+        session='' started=$(awk -v ticks="${mark#*:}" '$1 == "btime" { printf "%.2f", $2 + ticks / 100 }' /proc/stat)
+    else
+        pid=0 state=stopped
+    fi
+}
+
+in_session() { processes | awk -v session="$session" 'session && $3 == session && $1 != session { print $1 }'; }
+
+orphans() { # Children of a dead engine block its data and ports. Its pid may be in use again, so ask their environment.
+    for one in $(in_session); do
+        ! as_engine cat "/proc/$one/environ" 2>/dev/null | tr '\0' '\n' | grep -qxF "SHARDLIFT_NODE=$node" || echo "$one"
+    done
+}
+
+members() { # print the engine and all that it has started: Elasticsearch 8 serves from a child
+    case $state-$session in
+    stopping-*) orphans ;;
+    running-) processes | awk -v first="$pid" '{ parent[$1] = $2 } END {
+        print first
+        for (one in parent) for (up = one; up in parent; up = parent[up]) if (parent[up] == first) print one }' ;;
+    running-*) echo "$pid" && in_session ;;
+    esac
+}
+
+# Each engine locks `nodes/0/node.lock` until it ends, and Elasticsearch 8 `node.lock`.
+LOCKS='for name in node.lock nodes nodes/[0-9]* nodes/[0-9]*/node.lock; do
+    test ! -d "$name" || test -r "$name" -a -x "$name" || exit
+    ! found=$(stat -c "%A:%u:%h %d %i" -- "$name" 2>/dev/null) || echo "$found $name"
+done'
+HAS_OPEN='for one in /proc/"$1"/fd/*; do test ! "$one" -ef "$2" || exit 0; done; exit 1'
+
+unknown() { # CAUSE: a node that runs must never look stopped
+    fail "Shardlift does not know whether an engine runs on $node/data: $1" \
+        "make sure that no engine runs there. Then remove the file, or give it to the engine's user, and retry"
+}
+
+holder() { # print the process that locks the data. Only Linux says so.
+    test -r /proc/locks && test -e "$node/data" || return 0
+    cd "$node/data" 2>/dev/null && found=$(as_engine sh -c "$LOCKS") || unknown "the user $user cannot read it"
+    printf '%s\n' "$found" | while read -r status device inode name; do
+        case $status/$name in
+        l*) unknown "${name##*/} is a link" ;;
+        -*":$user:1/"*node.lock) holder_of && break ;;
+        *node.lock) unknown "$name is not a plain file of the engine's user" ;;
+        esac || :
+    done
+}
+
+holder_of() { # the file `name`. On btrfs and overlays, the list of locks names another device than stat does.
+    case $device$inode in *[!0-9]*) unknown "$name has no number" ;; esac
+    device=$(printf %02x:%02x $((device >> 8 & 4095)) $((device & 255 | device >> 12 & 1048320)))
+    for held in $(awk -v end=":$inode\$" '$2 != "FLOCK" && $6 ~ end { print $5 "/" $6 }' /proc/locks); do
+        one=${held%/*}
+        test "${held#*/}" = "$device:$inode" || as_engine sh -c "$HAS_OPEN" sh "$one" "$name" || continue
+        test "$one" -gt 0 || fail "a process that Shardlift cannot see holds the lock $node/data/$name" \
+            "stop the engine that runs on this data, perhaps in a container, then retry"
+        runs_as=$(awk '$1 == "Uid:" { print $2 }' "/proc/$one/status" 2>/dev/null)
+        test -n "$runs_as" || grep -q " $one ${held#*/} " /proc/locks || continue # it has just ended
+        test "$runs_as" = "$user" || fail "process $one locks the data, but runs as another user than the node's engine" \
+            "look at the process with \`ps -fp $one\`, end it if it is an engine, then retry"
+        echo "$one" && return
+    done
+    return 1
+}
+
+answer() { put state "$state" && put pid "$pid" && put started_at_s "$started"; }
+
+end() { # EFFECT SIGNAL. The engine's user sends it, so it can reach no process of others.
+    effect=$1 signal=$2
+    look
+    become "$node/data"
+    # shellcheck disable=SC2046 # several numbers
+    set -- $(members)
+    test $# != 0 || return 0
+    facts="\"pid\": $1, \"mark\": \"$mark\""
+    test "$signal" = KILL || ! grep -qsF "\"$effect\", $facts" "$node/host.log" || return 0 # once, also after a crash
+    as_engine sh -c 'kill -s "$@"' sh "$signal" "$@" 2>/dev/null
+    note "$effect" "$facts"
+}
+
+start() { # IMAGE NAME=VALUE ... PROGRAM ...
+    image=$1 console=$node/console.log && shift
+    look
+    test "$pid" = 0 || return 0
+    exec 8>>"$node/run/lock" # the engine inherits it, so it never starts twice, whatever has happened to pid.json
+    lock -n 8 || fail "a process that its engine left behind still holds $node/run/lock" \
+        "find the process with fuser, end it, then retry"
+    test ! -e "$console" || test "$(wc -c <"$console")" -le $CONSOLE_BYTES || mv "$console" "$node/console.1.log"
+    echo "--- start of $image at $(date +%FT%T+00:00)" >>"$console" && cd "$node/run/tmp" ||
+        fail "the agent cannot write to $node" "check disk space, owner and mode there, then retry"
+    # This ends when the process closes descriptor 3: then it has its session and its user.
+    pid=$(
+        umask 027 && ulimit -n "$(ulimit -Hn)"
+        # shellcheck disable=SC2086 # several words
+        $(command -v setsid) $identity sh -c 'exec env -i "$@" 3>&-' sh "$@" 3>&1 >>"$console" 2>&1 </dev/null 9>&- &
+        echo $!
+    )
+    state=running started=$(date +%s) file=$node/run/pid.json
+    facts="\"pid\": $pid, \"started_at_s\": $started, \"mark\": \"$(mark_of "$pid")\", \"image\": \"$image\""
+    echo "{$facts}" >"$file.tmp" && mv "$file.tmp" "$file" || fail "the agent cannot write $file" "check that disk, then retry"
+    note start "$facts"
+}
+
+log() { # LINES. Engines also print their log, so the console has both.
+    cluster=${node%/*}
+    file=$node/logs/${cluster##*/}.log
+    if test -s "$node/console.log"; then
+        tail -c $TAIL_BYTES "$node/console.log"
+    elif become "$node/logs" && as_engine test -f "$file"; then
+        as_engine tail -c $TAIL_BYTES "$file"
+    fi | tail -n "$1"
+}
+
+main() {
+    verb=$1 key= && shift
+    case $verb in backup | saved | write | remove) key=$1 && shift ;; esac
+    node=$1 name=${2-} && shift
+    home=$node/engine conf=$node/config kind=archive task=$node/backups/$key unit=node
+    cd / || exit
+    case $verb in start | stop | kill | backup | write | remove) take_turn ;; esac
+    case $verb in
+    process) look && answer ;;
+    start) start "$@" && answer ;;
+    stop) end stop TERM ;;
+    kill) end kill KILL ;;
+    log) log "$1" ;;
+    plugins) describe && plugins ;;
+    backup) trap '' XFSZ && ulimit -f $BACKUP_BLOCKS && backup ;;
+    read) read_file ;;
+    saved) saved_file ;;
+    write) describe && write_file "$2" ;;
+    remove) describe && need_backup && as_engine rm -f "$conf/$name" ;;
+    *) fail "a node in a folder has no verb $verb" "report these words" 2 ;;
+    esac
+}
+
+main "$@"

@@ -1,0 +1,49 @@
+#!/bin/sh
+# Shardlift's host agent: everything that Shardlift may do as root on the host of an engine. `shardlift host sudoers`
+# shows how to install it. It needs only what each server with apt or dnf has. Answers are lines of name and values,
+# separated by tabs. An error is one sentence on stderr after `shardlift-host:`, and what to do after `remedy:`. You can
+# repeat every verb. Exit codes: 0 done, 1 failed, 2 wrong arguments, 3 no such file.
+#
+#     version                               digest of this program
+#     find PID                              unit, package and folders of a running engine; PID as the engine reports it
+#     inspect UNIT                          what an upgrade would meet; refreshes the package index
+#     process UNIT                          whether the engine runs
+#     installed UNIT                        package and version
+#     plugins UNIT                          plugins, and whether the package contains them
+#     stage PACKAGE VERSION                 download and verify a package, from the host's own source
+#     staged PACKAGE VERSION                what is here of a release: deb, rpm or tar, and names of plugins
+#     receive PACKAGE VERSION FILE PART     store standard input as this part (16 MiB) of such a file; parts count from 0
+#     received PACKAGE VERSION FILE SHA256  verify the file; from now on it is staged
+#     packaged UNIT PACKAGE VERSION NAME    a configuration file as a staged or installed release brings it
+#     rehearse UNIT PACKAGE VERSION         start a copy of the node, cut off from everything, and say whether it starts;
+#                                           standard input is a tar archive of configuration files for the copy
+#     stop UNIT, kill UNIT, start UNIT      do not wait; ask `process`. After a stop, only `start` starts the engine
+#     backup KEY UNIT                       save the configuration folder; `install` and `write` require this
+#     install KEY UNIT PACKAGE VERSION      begin to install a staged package; ask `installing KEY`
+#     finish KEY UNIT                       the configuration is complete: from now on, anything may start the engine
+#     read UNIT NAME, saved KEY UNIT NAME   a configuration file as it is, and from the backup
+#     write KEY UNIT NAME SHA256            replace a configuration file by standard input, which has this digest
+#     revert KEY UNIT                       replace the files that an upgrade changes by those of the backup, unless the
+#                                           old version was tried before and refused
+#     neighbours UNIT                       the other engines that run on this host
+#     reboot KEY UNIT                       reboot the host once, while the engine is stopped; it stays down until `start`
+#     survey PEER FOLDER                    what a spare host has: its address towards PEER, engines, memory and disk
+#     pack KEY UNIT                         print what makes the node, besides engine and data, as a tar archive
+#     settle KEY UNIT PACKAGE VERSION       install the staged package on a spare host, with such an archive from standard
+#                                           input; the engine stays down until `start`
+#     enabled KEY UNIT yes|no               whether the node lives on this host from now on, also after a reboot
+#     empty KEY UNIT, discard KEY UNIT      put the data of the stopped node aside, and delete them later
+#     log UNIT LINES                        last lines of the engine's log and of the journal
+#     tidy KEY                              remove all that the verbs above have left on the host
+
+# Not /var/lib/shardlift: a Shardlift server that runs as root on this host has its database there.
+STATE=/var/lib/shardlift-host PACKAGES=/var/lib/shardlift-host/packages
+UPLOADED=/run/shardlift-host # where Shardlift puts this program if nobody has installed it
+# Where dnf and yum keep the versions that people have locked.
+VERSION_LOCKS='/etc/dnf/plugins/versionlock.list /etc/yum/pluginconf.d/versionlock.list'
+SOURCES=/etc/yum.repos.d # of dnf
+UNITS=/etc/systemd/system
+ANALYZER=opensearch-performance-analyzer.service
+LOCK_SECONDS=120     # how long we wait for another package manager
+# OpenSearch's packages add a demo configuration, unless the file has a security setting. No engine starts with this one.
+DEMO_GUARD='plugins.security.shardlift: true # Shardlift is installing a package, and removes this line afterwards'

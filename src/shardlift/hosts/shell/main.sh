@@ -1,0 +1,52 @@
+# --- the command
+
+count() {
+    test "$1" = "$2" || fail "the verb $verb needs $2 arguments, and got $1" "read the first lines of this program" 2
+}
+
+main() {
+    verb=${1-}
+    test $# = 0 || shift
+    case $verb in
+    version | rehearse-network) count $# 0 ;;
+    find) count $# 1 && valid_count PID "$1" ;;
+    inspect | process | installed | plugins | stop | kill | start | neighbours) count $# 1 && valid_unit "$1" ;;
+    log) count $# 2 && valid_unit "$1" && valid_count LINES "$2" ;;
+    stage | staged) count $# 2 && valid_package "$1" "$2" ;;
+    receive) count $# 4 && valid_package "$1" "$2" && valid_file "$3" && valid_count PART "$4" ;;
+    received) count $# 4 && valid_package "$1" "$2" && valid_file "$3" && valid_digest "$4" ;;
+    packaged) count $# 4 && valid_unit "$1" && valid_package "$2" "$3" && valid_name "$4" ;;
+    rehearse) count $# 3 && valid_unit "$1" && valid_package "$2" "$3" ;;
+    installing | tidy) count $# 1 && valid_key "$1" ;;
+    backup | revert | finish | reboot | pack | empty | discard) count $# 2 && valid_key "$1" && valid_unit "$2" ;;
+    survey) count $# 2 && valid_address "$1" && valid_folder "$2" ;;
+    enabled) count $# 3 && valid_key "$1" && valid_unit "$2" && valid_choice "$3" ;;
+    settle | install | install-now) count $# 4 && valid_key "$1" && valid_unit "$2" && valid_package "$3" "$4" ;;
+    read) count $# 2 && valid_unit "$1" && valid_name "$2" ;;
+    saved) count $# 3 && valid_key "$1" && valid_unit "$2" && valid_name "$3" ;;
+    write) count $# 4 && valid_key "$1" && valid_unit "$2" && valid_name "$3" && valid_digest "$4" ;;
+    *) wrong VERB "$verb" "use a verb of the first lines of this program" ;;
+    esac
+    test "$(id -u)" = 0 ||
+        fail "the host agent does not run as root" "run it with sudo; 'shardlift host sudoers' shows how"
+    case $verb in
+    version) put digest "$(sha256sum "$0" | cut -c 1-64)" ;;
+    find) find_engine "$1" ;;
+    log) log "$2" ;;
+    plugins) describe && plugins ;;
+    kill) kill_engine ;;
+    install) install_package ;;
+    install-now) install_now ;;
+    receive | received) "$verb" "$4" ;;
+    survey) survey "$1" "$2" ;;
+    enabled) enabled "$3" ;;
+    packaged) packaged_file ;;
+    read) read_file ;;
+    saved) saved_file ;;
+    write) describe && write_file "$4" ;;
+    rehearse-network) rehearse_network ;;
+    *) "$verb" ;;
+    esac
+}
+
+main "$@"

@@ -1,0 +1,276 @@
+# --- the boot rehearsal
+
+# A copy of the node starts beside the running one, with the staged or the installed version. Its network has the host's
+# addresses and no way out, and its data folder is empty. So it meets the same settings, certificates and limits as the
+# node, and can reach nobody.
+# Two systemd units have all of it, and remove it even if this program dies. One runs the copy as the service user. The
+# other makes the network and cleans up, as root. The engine's user can change the environment and the folders of the
+# node, so nothing may run as root with them. Units that share a network also share their private /tmp.
+REHEARSAL=$STATE/rehearsal
+REHEARSAL_SECONDS=240 REHEARSAL_MIB=512 # the heap; the whole copy may use three times as much
+
+rehearsed() { # yes|no|unknown CAUSE: the answer
+    put starts "$1"
+    put cause "$2"
+    put seconds "${seconds:-0}"
+    test ! -s "$REHEARSAL/errors" || while read -r one; do put output "$one"; done <"$REHEARSAL/errors"
+    exit 0
+}
+
+rehearsal_possible() {
+    for tool in ip nsenter openssl setpriv ss; do
+        command -v $tool >/dev/null || rehearsed unknown "this host lacks the program $tool"
+    done
+    case $home$conf$data in *[!A-Za-z0-9/_.@-]*) rehearsed unknown "the paths of $unit contain unusual characters" ;; esac
+    test "$(awk '/^MemAvailable/ { print $2 }' /proc/meminfo)" -gt $((REHEARSAL_MIB * 3072)) ||
+        rehearsed unknown "a rehearsal needs $((REHEARSAL_MIB * 3)) MiB of free memory"
+    ! findmnt -no OPTIONS -T "$STATE" | grep -q noexec || rehearsed unknown "no program may run from the disk at $STATE"
+}
+
+rehearse() {
+    describe
+    data=$(paths data | head -n 1)
+    case $kind in archive*) data=${data:-$(readlink -f -- "$home")/data} ;; *) data=${data:-/var/lib/$product} ;; esac
+    mkdir -p "$STATE"
+    rehearsal_possible
+    systemctl stop 'shardlift-rehearsal-*' 2>/dev/null # of a lost connection
+    rm -rf "$REHEARSAL"
+    mkdir -p "$REHEARSAL/config" "$REHEARSAL/data/logs"
+    trap 'systemctl stop "$copy" 2>/dev/null; rm -rf "$REHEARSAL" "/run/systemd/system/${rights-none}"' EXIT
+    trap 'exit 1' HUP INT TERM PIPE
+    copy=shardlift-rehearsal-$$.service network=shardlift-rehearsal-$$-network.service
+    cat >"$REHEARSAL/replacements.tar"
+    binds="$REHEARSAL/config:$conf $REHEARSAL/data:$data"
+    format=${kind%% *}
+    if test "$(installed_version)" != "$version"; then
+        need_staged
+        test "$format" = archive || room "$STATE" "$(unpacked_bytes)" "the rehearsal"
+        problem=$(unpack_for_rehearsal 2>&1) ||
+            rehearsed no "$(printf '%s\n' "$problem" | sed -n 's/^shardlift-host: //p')"
+        binds="$binds $REHEARSAL/new$home:$(readlink -f -- "$home")" # systemd mounts outer folders first
+    fi
+    copy_configuration || rehearsed unknown "the user $user cannot copy $conf"
+    service=$(future_service)
+    use_future_environment
+    check_rights
+    chown "$user:$group" "$REHEARSAL/data" "$REHEARSAL/data/logs"
+    ip -o address show scope global >"$REHEARSAL/addresses"
+    copied_node >"$REHEARSAL/node"
+    copied_unit >"/run/systemd/system/$copy"
+    network_unit >"/run/systemd/system/$network"
+    systemctl start "$copy" 2>/dev/null # what it prints says more
+    watch_rehearsal
+}
+
+unpack_for_rehearsal() {
+    test "$format" != archive || {
+        mkdir -p "$REHEARSAL/new${home%/*}" && unpack_archive "$REHEARSAL/new$home" && mkdir -p "$REHEARSAL/new$home/data" && return
+    }
+    (
+        umask 022 && mkdir "$REHEARSAL/new" && cd "$REHEARSAL/new" || exit
+        case $format in
+        deb) dpkg-deb -x "$(kept deb)" . ;;
+        rpm) rpm2cpio "$(kept rpm)" | cpio -idm --quiet ;;
+        esac
+    ) || fail "the package $package $version cannot be unpacked" "install it by hand on another host, and see what happens"
+    for one in $(removed_plugins); do rm -rf "$REHEARSAL/new$home/plugins/$one" "$REHEARSAL/new$home/bin/$one"; done
+    # shellcheck disable=SC2046 # several names
+    add_plugins "$REHEARSAL/new$home" $(plugins | awk -F '\t' '$4 == "extra" { print $2 }')
+}
+
+copy_configuration() { # as the service user, like dpkg: files that nobody has edited come from the new package
+    chown "$user:$group" "$REHEARSAL/config" && cd "$REHEARSAL/config" || return
+    as_engine tar -C "$conf" --ignore-failed-read -cf - . 2>/dev/null | as_engine tar -xf - || return
+    if test "$format" != archive && test -d "$REHEARSAL/new$conf"; then
+        packaged_configuration | while read -r file digest; do
+            is_edited "$file" "$digest" || as_engine rm -f "./${file#"$conf"/}"
+        done
+        tar -C "$REHEARSAL/new$conf" -cf - . | as_engine tar --skip-old-files -xf - || return
+    fi
+    test ! -s "$REHEARSAL/replacements.tar" || as_engine tar -xf - <"$REHEARSAL/replacements.tar" || return
+    # Or the copy would rotate the running node's GC log.
+    as_engine find . -name '*.options' -exec sed -i "s|file=[^:, ]*/|file=$data/logs/|" {} +
+    as_engine chmod 00700 .
+    cd /
+}
+
+future() { # PATH: print where the content is that this file of the host will have after the installation
+    for new in "$REHEARSAL/new$1" "$REHEARSAL/new/usr$1" "$REHEARSAL/new${1#/usr}"; do # /lib can be a link to /usr/lib
+        test -f "$new" || continue
+        digest=$(packaged_configuration | awk -v file="$1" '$1 == file { print $2 }')
+        test -n "$digest" && is_edited "$1" "$digest" || { echo "$new" && return; }
+    done
+    echo "$1"
+}
+
+future_service() { # print the settings of the service, from its unit and all drop-ins
+    instance=${unit%.service}
+    case $instance in *@*) instance=${instance#*@} ;; *) instance= ;; esac
+    for file in $(show FragmentPath) $(show DropInPaths); do
+        test "$file" = "$(guard)" || { cat "$(future "$file")" && echo; }
+    done | awk '/^\[/ { on = /^\[Service\]/; next } on' | sed "s/%[iI]/$instance/g"
+}
+
+use_future_environment() { # also for the engine's programs, which read these files again
+    for file in $(printf '%s\n' "$service" | sed -n 's/^EnvironmentFile=-\{0,1\}\(\/[^ ]*\)$/\1/p'); do
+        new=$(future "$file")
+        test "$new" != "$file" || continue
+        service=$(printf '%s\n' "$service" | sed "s|^\(EnvironmentFile=-\{0,1\}\)$file\$|\1$new|")
+        test ! -e "$file" || {
+            chown --reference="$file" "$new" && chmod --reference="$file" "$new"
+            binds="$binds $new:$file"
+        }
+    done
+}
+
+# What the copy and the test of its rights leave out: commands, and folders that systemd would remove at the end.
+LEFT_OUT='ExecCondition ExecStartPre ExecStart ExecStartPost ExecReload ExecStop ExecStopPost PIDFile
+    RuntimeDirectory StateDirectory LogsDirectory CacheDirectory ConfigurationDirectory'
+
+check_rights() { # The copy has folders of its own. So a shell in the very sandbox of the node tries the real ones.
+    rights=shardlift-rehearsal-$$-rights.service
+    for folder in $(paths data) $(paths logs) $(paths repo) "$conf"; do
+        case $folder in *[!A-Za-z0-9/_.@-]*) continue ;; esac
+        ! as_engine test -w "$folder" || echo "test -w $folder || echo $folder"
+    done >"$REHEARSAL/rights"
+    {
+        # shellcheck disable=SC2086 # several names
+        printf '%s\n' '[Service]' "$service" && printf '%s=\n' $LEFT_OUT
+        printf '%s\n' "StandardInput=file:$REHEARSAL/rights" ExecStart=/bin/sh "StandardOutput=append:$REHEARSAL/readonly" \
+            StandardError=journal Type=oneshot Restart=no NoNewPrivileges=yes PrivateNetwork=yes TimeoutStartSec=30 \
+            TemporaryFileSystem=/dev/shm:mode=1777 \
+            '[Unit]' CollectMode=inactive-or-failed
+    } >"/run/systemd/system/$rights"
+    systemctl start "$rights" 2>/dev/null || journalctl --sync
+    rm -f "/run/systemd/system/$rights"
+    missing=$(journalctl --no-pager -o cat -u "$rights" | sed -n 's/.*mount namespacing: \(.*unit-root\)*//p' | head -n 1)
+    test -z "$missing" || test -e "$REHEARSAL/new${missing%%: *}" || # the package may bring it
+        rehearsed no "systemd cannot start the unit of $package $version: $missing"
+    closed=$(grep -svxF "$conf" "$REHEARSAL/readonly" | sort -u | xargs)
+    test -z "$closed" || rehearsed no \
+        "its unit lets it only read $closed; run systemctl edit $unit, and add [Service] ReadWritePaths=$closed"
+}
+
+close_configuration() { # print the commands that leave the copy as few rights to its configuration folder as the node has
+    if ! grep -sqxF "$conf" "$REHEARSAL/readonly"; then
+        # The package brings a keystore without a password to the present format.
+        test "$(keystore)" = password && ! as_engine test -w "$conf" || return 0
+        ! needs_new_keystore || echo "$home/bin/$product-keystore upgrade <\"\$secret\""
+    fi
+    echo "chmod a-w $conf"
+}
+
+copied_node() { # print the script that the service user runs in the sandbox
+    cat <<END
+{
+    secret=\${${prefix}_KEYSTORE_PASSPHRASE_FILE:-/dev/null}
+    # The copy needs less time if it neither touches its whole heap nor optimizes its code.
+    export ${prefix}_JAVA_OPTS="\${${prefix}_JAVA_OPTS-} -Xms${REHEARSAL_MIB}m -Xmx${REHEARSAL_MIB}m -XX:-AlwaysPreTouch \\
+        -XX:TieredStopAtLevel=1"
+    set -- -Epath.data=$data -Epath.logs=$data/logs -Ecluster.name=rehearsal -Enode.name=rehearsal \\
+        -Ediscovery.initial_state_timeout=3s
+    first=cluster.initial_master_nodes
+    ! grep -q '^[^#]*initial_cluster_manager_nodes' $conf/$product.yml || first=cluster.initial_cluster_manager_nodes
+    grep -q '^[^#]*single-node' $conf/$product.yml || set -- "\$@" "-E\$first=rehearsal"
+    # Or Elasticsearch would make its own certificates in an empty data folder, and hide that the node has none.
+    test ! -d $home/lib/cli-launcher || set -- "\$@" -Expack.security.autoconfiguration.enabled=false
+    $(close_configuration)
+    $home/bin/$product "\$@" <"\$secret"
+    echo "node ended with \$?"
+    sleep 60 # until the agent has read this
+    exit 1
+}
+END
+}
+
+copied_unit() { # print the node's unit, without what it does to others
+    # shellcheck disable=SC2086 # several names
+    printf '%s\n' '[Service]' "$service" && printf '%s=\n' $LEFT_OUT ReadWritePaths
+    printf '%s\n' "StandardInput=file:$REHEARSAL/node" "ExecStart=/bin/sh" "StandardOutput=append:$REHEARSAL/out" \
+        StandardError=inherit NoNewPrivileges=yes Type=exec Restart=no WatchdogSec=0 \
+        KillMode=control-group KillSignal=SIGKILL SuccessExitStatus=SIGKILL \
+        TimeoutStopSec=10 "TimeoutStartSec=$REHEARSAL_SECONDS" "RuntimeMaxSec=$((REHEARSAL_SECONDS + 30))" \
+        PrivateNetwork=yes PrivateTmp=yes ProtectSystem=strict "BindPaths=$binds" \
+        TemporaryFileSystem=/dev/shm:mode=1777 OOMPolicy=continue OOMScoreAdjust=1000 \
+        "MemoryMax=$((REHEARSAL_MIB * 3))M" MemorySwapMax=0 Nice=19 CPUWeight=1 IOSchedulingClass=idle \
+        '[Unit]' CollectMode=inactive-or-failed "BindsTo=$network" "After=$network" "JoinsNamespaceOf=$network"
+}
+
+network_unit() { # print the unit that lives as long as the copy
+    printf '%s\n' '[Unit]' CollectMode=inactive-or-failed "BindsTo=$copy" \
+        '[Service]' Type=oneshot RemainAfterExit=yes PrivateNetwork=yes PrivateTmp=yes TimeoutStartSec=30 \
+        "ExecStart=/bin/sh $(readlink -f -- "$0") rehearse-network" \
+        "ExecStopPost=/bin/rm -rf $REHEARSAL /run/systemd/system/$copy /run/systemd/system/$network"
+}
+
+rehearse_network() { # runs in its unit: give the private network the host's interfaces and addresses, without a link
+    while read -r _ card _ address _; do
+        card=${card%%@*}
+        ip link show "$card" || ip link add "$card" type dummy || {
+            ip link add "$card" type veth peer name "r-$card" && ip link set "r-$card" up
+        } || card=lo
+        ip address add "$address" dev "$card" && ip link set "$card" up || exit
+    done <"$REHEARSAL/addresses" >/dev/null 2>&1
+}
+
+in_copy() { nsenter -t "$pid" -n timeout 9 "$@" 2>/dev/null; }
+
+http_answer() { # ADDRESS: print the first line of the answer, with TLS or without
+    printf 'GET / HTTP/1.0\r\n\r\n' | in_copy openssl s_client -quiet -connect "$1" | head -n 1 | grep -a ^HTTP ||
+        in_copy bash -c 'exec 3<>"/dev/tcp/${1%:*}/${1##*:}"; printf "GET / HTTP/1.0\r\n\r\n" >&3; head -n 1 <&3' \
+            bash "$1" | grep -a ^HTTP
+}
+
+watch_rehearsal() { # until two ports listen and one answers; the transport port opens first
+    begun=$(date +%s) up='' answer='' seconds=0
+    while test "$seconds" -lt $REHEARSAL_SECONDS && test -z "$answer" &&
+        ! grep -q '^node ended with' "$REHEARSAL/out" 2>/dev/null; do
+        sleep 1
+        seconds=$(($(date +%s) - begun))
+        case $(systemctl show -p ActiveState --value "$copy") in activating) continue ;; active) ;; *) break ;; esac
+        pid=$(systemctl show -p MainPID --value "$copy")
+        ports=$(in_copy ss -Hltn | awk '{ print $4 }' |
+            sed 's/\[::ffff:\(.*\)\]/\1/; s/^\(\*\|0.0.0.0\|\[::\]\):/127.0.0.1:/' | sort -u)
+        test "$(printf '%s\n' "$ports" | wc -l)" -gt 1 || continue
+        up=${up:-$seconds}
+        for port in $ports; do answer=${answer:-$(http_answer "$port")}; done
+        test $((seconds - up)) -lt 15 || break # perhaps it requires a client's certificate
+    done
+    grep -avE '^[[:space:]]+(at |\.\.\. |<<<)|\]\[(INFO|WARN|DEBUG) *\]|^For complete|^ERROR: .*(did not exit|died while)|^warning:|^WARNING:|^node ended|^ *$|<clinit>' \
+        "$REHEARSAL/out" 2>/dev/null | cut -c 1-400 | tail -n 15 >"$REHEARSAL/errors"
+    test -n "$up" || explain_rehearsal
+    case $answer in *' 500 '*) rehearsed no "the node answers every request with $answer" ;; esac
+    check_copied_heap
+    check_copied_certificates
+    rehearsed yes ''
+}
+
+explain_rehearsal() { # the copy did not open its ports: find the cause in what it printed
+    ! grep -aqE 'ended with 137$' "$REHEARSAL/out" || rehearsed unknown "the kernel killed the rehearsal for its memory"
+    test "$seconds" -lt $REHEARSAL_SECONDS || rehearsed unknown "the copy of the node did not start within $seconds s"
+    for words in 'Likely root cause' '^\[1\]: |^bootstrap check failure' '^Caused by' 'fatal exception while' \
+        'unrecognized|unsupported|invalid|conflicting|failed:' 'exception|error' .; do
+        cause=$(grep -aiE "$words" "$REHEARSAL/errors" | tail -n 1)
+        test -z "$cause" ||
+            rehearsed no "$(printf %s "$cause" | sed -E 's/^(Caused by|Likely root cause): *//; s/^([a-z_]+\.)+//')"
+    done
+    rehearsed unknown "the copy of the node did not start, and printed no error"
+}
+
+check_copied_heap() { # the copy has a small heap, but logs the node's own
+    own=$(grep -am1 'JVM arguments' "$REHEARSAL/out" | tr ', ' '\n\n' | grep ^-Xmx | tail -n 2 | head -n 1 |
+        sed 's,^-Xmx,,; s,[^0-9kmgKMG].*,,' | tr kmg KMG)
+    test "$(numfmt --from=iec "${own:-0}")" -lt $(($(awk '/^MemTotal/ { print $2 }' /proc/meminfo) * 1024)) ||
+        rehearsed no "the node's own heap, $own, is larger than the memory of this host"
+}
+
+check_copied_certificates() { # an engine can start with an expired certificate, or with the key of another one
+    for port in $ports; do
+        nsenter -t "$pid" -n timeout 9 openssl s_client -connect "$port" </dev/null >"$REHEARSAL/tls" 2>&1
+        openssl x509 -in "$REHEARSAL/tls" -out "$REHEARSAL/certificate" 2>/dev/null || continue
+        openssl x509 -in "$REHEARSAL/certificate" -noout -checkend 0 >/dev/null ||
+            rehearsed no "the certificate at $port has expired, so other nodes refuse it"
+        wrong=$(grep -a :error: "$REHEARSAL/tls" | grep -avi 'certificate required\|bad certificate\|unexpected eof')
+        test -z "$wrong" || rehearsed no "TLS fails at $port: $wrong"
+    done
+}

@@ -1,0 +1,290 @@
+# --- what the unit runs
+
+look() { seen=$(systemctl show -- "$unit"); }
+
+show() { printf '%s\n' "$seen" | sed -n "s/^$1=//p"; } # PROPERTY, as `look` has seen it
+
+identity() { test "$user" = root || echo "setpriv --reuid $user --regid $group --init-groups --"; }
+
+as_engine() { # run a command as the service user; the time limit is for FIFOs that this user could put there
+    # shellcheck disable=SC2046 # several words
+    timeout 300 $(identity) "$@"
+}
+
+setting() { # NAME: a variable of the unit; environment files win over Environment=
+    {
+        show Environment | tr ' ' '\n'
+        show EnvironmentFiles | sed -n 's/^\(\/[^ ]*\).*/\1/p' | while read -r file; do as_engine cat "$file"; done
+    } 2>/dev/null | sed -n "s/^[[:space:]]*$1=//p" | tail -n 1 | sed "s/[\"']//g"
+}
+
+describe() { # set load, user, group, home, product, prefix, conf and kind of the unit
+    look
+    load=$(show LoadState)
+    test "$load" != not-found ||
+        fail "this host has no unit $unit" "list the units: systemctl list-unit-files '*search*'"
+    user=$(show User) group=$(show Group)
+    home=$(show ExecStart | sed -n 's/^{ path=\(\/[^ ]*\)\/bin\/.*/\1/p' | head -n 1)
+    test "$load" != masked || home=/usr/share/${unit%%[@_.]*} # systemd does not show the unit behind a mask
+    for product in opensearch elasticsearch none; do # after a power cut, the programs of an archive can be half exchanged
+        test ! -e "$home/bin/$product" && test ! -e "$home/$PREVIOUS/bin/$product" || break
+    done
+    test $product != none ||
+        fail "the unit $unit does not say where its engine is" "let ExecStart= name the engine's program in HOME/bin"
+    user=${user:-$(test "$load" = masked && echo $product || echo root)} group=${group:-$(id -gn -- "$user")} ||
+        fail "the user $user of the unit $unit does not exist" "create the user, or correct User= in the unit"
+    test $product = opensearch && prefix=OPENSEARCH || prefix=ES
+    conf=$(setting ${prefix}_PATH_CONF)
+    test -n "$conf" || { test "$load" = masked && conf=/etc/$product || conf=$home/config; }
+    conf=$(readlink -f -- "$conf") && test -d "$conf" ||
+        fail "the configuration folder of $unit does not exist" "correct ${prefix}_PATH_CONF in the unit's environment"
+    kind=$(owner "$home/bin/$product")
+}
+
+owner() { # PATH: the kind and the name of the package that has this file
+    set -- "$(readlink -f -- "$1")"
+    if command -v dpkg-query >/dev/null && found=$(dpkg-query -S "$1" 2>/dev/null); then
+        printf 'deb %s' "${found%%[:,]*}"
+    elif command -v rpm >/dev/null && found=$(rpm -qf --qf '%{NAME}' "$1" 2>/dev/null); then
+        printf 'rpm %s' "$found"
+    else
+        printf 'archive '
+    fi
+}
+
+installed_version() {
+    case $kind in
+    archive*) jar=$(ls "$home/lib" | grep -m 1 "^$product-[0-9].*jar$") && jar=${jar%.jar} && printf %s "${jar#*-}" ;;
+    deb*) dpkg-query -W -f '${Version}' "${kind#* }" ;;
+    rpm*) rpm -q --qf '%{VERSION}\n' "${kind#* }" | sort -V | tail -n 1 ;;
+    esac
+}
+
+package_state() { # dpkg's word; everything but `installed` needs a repair
+    case $kind in
+    archive*) test -z "$(find "$STATE/tasks" -path "*/$unit/exchanging" 2>/dev/null)" && echo installed || echo half-installed ;;
+    deb*) dpkg-query -W -f '${db:Status-Status}' "${kind#* }" 2>/dev/null ;;
+    # After an interruption, the database has both versions.
+    rpm*) test "$(rpm -q "${kind#* }" | wc -l)" = 1 && echo installed || echo half-installed ;;
+    esac
+}
+
+packaged_configuration() { # the configuration files of the package, each with the digest of its packaged content
+    case $kind in
+    deb*) dpkg-query -W -f '${Conffiles}\n' "${kind#* }" | awk 'NF && $3 != "obsolete" { print $1, $2 }' ;;
+    rpm*) rpm -q --qf '[%{FILENAMES} %{FILEDIGESTS} %{FILEFLAGS:fflags}\n]' "${kind#* }" | awk '$3 ~ /c/ { print $1, $2 }' ;;
+    esac
+}
+
+is_edited() { # FILE DIGEST: whether someone has edited or deleted this file of the package
+    test ${#2} = 32 && digest=md5sum || digest=sha256sum
+    now=$(as_engine $digest "$1" 2>/dev/null)
+    test "${now%% *}" != "$2"
+}
+
+engine_jar() { # set product and number from a jar; archive names can mislead, and the open jar cannot
+    number=${1##*/} number=${number%.jar}
+    product=${number%%-*} number=${number#*-}
+}
+
+paths() { # SETTING: the folders of path.data or path.logs, however the YAML is written
+    as_engine cat "$conf/$product.yml" 2>/dev/null | awk -v key="$1" '
+        /^ *#/ { next }
+        list && /^ *- / { sub(/^ *- */, ""); print; next }
+        { list = 0 }
+        match($0, "(^path\\.|^ +|[{,] *)\"?" key "\"? *: *") {
+            value = substr($0, RSTART + RLENGTH)
+            sub(/(,[^,:]*:|#).*/, "", value)
+            print value
+            list = value ~ /^ *$/
+        }' | tr -d "[]{}\"'" | tr ', ' '\n\n' | grep ^/
+}
+
+# --- verbs that look
+
+find_engine() {
+    pid=$1
+    jar=$(ls -l "/proc/$pid/fd" 2>/dev/null |
+        sed -n 's/.* -> \(\/.*\/lib\/\(opensearch\|elasticsearch\)-[0-9][^/]*\.jar\).*/\1/p' | head -n 1)
+    if test -z "$jar"; then # a container counts its processes from 1
+        inner=$(find /proc -maxdepth 2 -path '/proc/[0-9]*/status' -exec \
+            awk -v pid="$pid" '/^NSpid:/ && NF > 2 && $NF == pid { print FILENAME }' {} + 2>/dev/null | head -n 1)
+        test -n "$inner" || fail "no engine runs as process $pid on this host" "check that the node runs on this host"
+        put kind container
+        return
+    fi
+    engine_jar "$jar"
+    unit=$(sed -n 's/.*\/\([^/]*\.service\)$/\1/p' "/proc/$pid/cgroup" | head -n 1)
+    home=${jar%/lib/*}
+    test $product = opensearch && prefix=OPENSEARCH || prefix=ES
+    conf=$(tr '\0' '\n' <"/proc/$pid/environ" | sed -n "s/^${prefix}_PATH_CONF=//p" | head -n 1)
+    kind=$(owner "$jar")
+    ! grep -qE 'docker|libpod|containerd|kubepods|/lxc' "/proc/$pid/cgroup" || kind='container '
+    put kind "${kind%% *}"
+    put package "${kind#* }"
+    put product $product
+    put version "$number"
+    put unit "$unit"
+    put home "$home"
+    put config "$(readlink -f -- "${conf:-$home/config}")"
+    put user "$(stat -c %U "/proc/$pid")"
+}
+
+process() {
+    look
+    test "$(show LoadState)" != not-found || describe # which says that the unit does not exist
+    active=$(show ActiveState) job=$(show Job)
+    case $active-${job:-0} in # a job that waits has not changed the state yet
+    active-0 | reloading-*) state=running ;;
+    active-* | deactivating-*) state=stopping ;;
+    activating-*) state=starting ;;
+    failed-0) state=failed ;;
+    *-0) state=stopped ;;
+    *) state=starting ;;
+    esac
+    put state $state
+    put pid "$(show MainPID)"
+    started=$(show ExecMainStartTimestamp)
+    put started_at_s "$(test -z "$started" || date -d "$started" +%s)"
+    put result "$(show Result)"
+}
+
+installed() {
+    describe
+    put kind "${kind%% *}"
+    case $kind in archive*) put package "$product" ;; *) put package "${kind#* }" ;; esac
+    put version "$(installed_version)"
+    put state "$(package_state)"
+    for folder in $(data_folders); do put data "$folder"; done
+}
+
+certificates() { # those that the configuration names; an end date that we cannot read is unknown
+    yml=$(as_engine cat "$conf/$product.yml")
+    {
+        printf '%s\n' "$yml" | grep -v '^ *#' | grep -oE "/[^] ,\"'}]+\.(pem|crt|cer|p12|pfx|jks)"
+        as_engine find -L "$conf" -type f \
+            \( -name '*.pem' -o -name '*.crt' -o -name '*.cer' -o -name '*.p12' -o -name '*.pfx' -o -name '*.jks' \)
+    } 2>/dev/null | sort -u | while read -r file; do
+        case $yml in *"${file#"$conf"/}"*) ;; *) continue ;; esac
+        as_engine test -f "$file" || continue
+        ! as_engine grep -q 'PRIVATE KEY' "$file" || as_engine grep -q 'BEGIN CERT' "$file" || continue
+        end=$(as_engine openssl x509 -noout -enddate -in "$file" 2>/dev/null)
+        test -z "$end" || end=$(date -d "${end#*=}" +%s)
+        put certificate "$file" "${end:-unknown}"
+        certified "$file"
+    done
+}
+
+keystore() { # none, plain or password: the byte after the header of the file
+    file=$conf/$product.keystore title=$product.keystore
+    as_engine test -f "$file" || { echo none && return; }
+    case $(as_engine od -An -tu1 -j $((9 + ${#title})) -N 1 "$file" | tr -d ' ') in
+    0) echo plain ;;
+    1) echo password ;;
+    *) echo unknown ;;
+    esac
+}
+
+# What Puppet, Chef, Salt and ansible-pull keep of their work on a host.
+CONFIGURED='/opt/puppetlabs/puppet/cache/state/resources.txt /var/cache/puppet/state/resources.txt
+    /var/lib/puppet/state/resources.txt /var/chef/cache/cookbooks /var/cache/salt/minion/files /root/.ansible/pull'
+CRON='/etc/crontab /etc/cron.d /etc/cron.hourly /etc/cron.daily /etc/cron.weekly /etc/cron.monthly /var/spool/cron'
+
+interference() { # name what restarts the engine, upgrades its package or rewrites its configuration, and nothing else
+    package=${kind#* } format=${kind%% *}
+    name="($product|${unit%.service})"
+    changes="systemctl [^|;&]*(start|stop|kill|mask|disable)[^|;&]* $name(\.service)?([^A-Za-z0-9@_.-]|\$)"
+    changes="$changes|(service |/etc/init\.d/|invoke-rc\.d )$name [a-z-]*(start|stop)"
+    test "$format" = archive || is_held ||
+        changes="$changes|(apt|apt-get|aptitude) [^|;&]*upgrade|(dnf|yum) ([^|;&]* )?(update|upgrade)( |\$)"
+    # shellcheck disable=SC2086 # several folders
+    if timeout 20 grep -rqsF "$product" $CONFIGURED; then
+        changes="$changes|(^|[ /])(puppet|chef-client|salt-call|ansible-pull)( |\$)"
+        for one in $(active_units 'puppet*.service' 'chef-client*.service' 'salt-minion*.service'); do
+            put interferes "$one"
+        done
+    fi
+    for one in $(active_units '*.timer'); do
+        case $one in
+        apt-daily* | dnf-automatic*) upgrades_alone "$one" ;;
+        *) systemctl cat -- "$(systemctl show -p Unit --value -- "$one")" 2>/dev/null | changes_engine ;;
+        esac && put interferes "$one"
+    done
+    # shellcheck disable=SC2086 # several folders
+    find $CRON -type f 2>/dev/null | while read -r one; do ! changes_engine <"$one" || put interferes "$one"; done
+}
+
+active_units() { systemctl list-units --no-legend --plain --state=active,activating "$@" 2>/dev/null | cut -d ' ' -f 1; }
+
+changes_engine() { # whether the commands on standard input do that, also by a script that only root can change
+    commands=$(grep -Iv '^ *#')
+    for script in $(printf '%s\n' "$commands" | grep -oE '/[A-Za-z0-9_./-]+' | sort -u); do
+        folder=$(readlink -f -- "${script%/*}/") && root_only "$folder" 2>/dev/null || continue
+        script=$folder/${script##*/}
+        test ! -f "$script" || test -L "$script" || test ! -x "$script" ||
+            commands="$commands
+$(head -c 65536 "$script" | grep -Iv '^ *#')"
+    done
+    printf '%s\n' "$commands" | grep -vE ' (-s|-d|--simulate|--dry-run|--download-only|--assumeno) ' | grep -qE "$changes"
+}
+
+upgrades_alone() { # TIMER of the system: whether it upgrades the package of the engine
+    test "$format" != archive && ! is_held || return 1
+    case $1 in
+    apt-daily-upgrade.timer)
+        settings=$(apt-config dump)
+        printf '%s\n' "$settings" | grep -q '^APT::Periodic::Unattended-Upgrade "[^0"]' &&
+            printf '%s\n' "$settings" | grep -E '^Unattended-Upgrade::(Allowed-Origins|Origins-Pattern)' |
+            grep -qiE 'elastic|opensearch|[:="]\*'
+        ;;
+    dnf-automatic.timer | dnf-automatic-install.timer)
+        test -z "$(disabled_sources)" && ! grep -qsE '^upgrade_type *= *security' /etc/dnf/automatic.conf &&
+            { test "$1" != dnf-automatic.timer || grep -qsE '^apply_updates *= *(yes|true|1)' /etc/dnf/automatic.conf; }
+        ;;
+    *) false ;;
+    esac
+}
+
+inspect() {
+    installed
+    put unit_file "$load" "$(show UnitFileState)"
+    put home "$home"
+    put config "$conf"
+    put start_timeout "$(show TimeoutStartUSec)"
+    for file in $(show DropInPaths); do put drop_in "$file"; done
+    certificates
+    java=$(setting ${prefix}_JAVA_HOME)
+    test -n "$java" || java=$(setting JAVA_HOME)
+    java=${java:-$home/jdk}/bin/java
+    put java "$java" "$(as_engine "$java" -version 2>&1 | sed -n 's/.* version "\(.*\)".*/\1/p' | head -n 1)"
+    data=$(paths data)
+    { for path in / "$home" /var/lib /var/cache ${data:-"/var/lib/$product"}; do free "$path"; done; } |
+        sort -u | while read -r bytes path; do put free "$path" "$bytes"; done
+    interference
+    plugins
+    put keystore "$(keystore)"
+    case $kind in archive*) ;; *) inspect_package ;; esac
+    put clock "$(date +%s)" # as the last line, because Shardlift compares it with its own
+}
+
+inspect_package() {
+    packaged_configuration | while read -r file digest; do ! is_edited "$file" "$digest" || put edited "$file"; done
+    ! is_held || put held yes
+    test $format = rpm || pin=$(apt-cache policy "$package" | sed -n 's/^ *Package pin: //p')
+    test -z "${pin-}" || put pinned "$pin"
+    refresh
+    problem=$(source_problem "$output" 2>&1 | sed -n 's/^shardlift-host: //p')
+    broken=$(broken_sources "$output")
+    put source "${problem:-answers}"
+    for number in $(offered); do put offered "$number"; done
+}
+
+log() {
+    describe
+    folder=$(paths logs | head -n 1)
+    test -n "$folder" || folder=$home/logs
+    as_engine sh -c 'cd "$1" && file=$(ls -t -- *.log | grep -vE "gc|slowlog|deprecation|audit|install_demo" | head -n 1) &&
+        tail -n "$2" -- "$file"' sh "$folder" "$1" 2>/dev/null
+    journalctl --no-pager -o cat -n "$1" -u "$unit" 2>/dev/null
+    rewritten
+}

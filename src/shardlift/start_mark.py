@@ -1,0 +1,29 @@
+"""Recognize a process again, although the kernel reuses its pid."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+_STAT_STATE = 0  # in /proc/PID/stat, counted from behind the command's closing parenthesis
+_STAT_START_TICKS = 19
+
+
+def start_mark(pid: int) -> str | None:
+    """Return a mark that no later process with the same pid has. None if the process has ended or is a zombie.
+
+    On Linux it is the boot id and the clock tick of the start. Neither changes when someone sets the clock.
+    """
+    if sys.platform != "linux":
+        words = subprocess.run(  # noqa: S603  # fixed words and a number
+            ["/bin/ps", "-o", "stat=,lstart=", "-p", str(pid)], capture_output=True, text=True, check=False, timeout=10
+        ).stdout.split()
+        return None if not words or words[0].startswith("Z") else " ".join(words[1:])
+    try:
+        stat = Path(f"/proc/{pid}/stat").read_text("utf-8", "replace")
+    except (FileNotFoundError, ProcessLookupError):
+        return None
+    fields = stat[stat.rindex(")") + 1 :].split()
+    if fields[_STAT_STATE] in "ZX":
+        return None
+    boot = Path("/proc/sys/kernel/random/boot_id").read_text("ascii").strip()
+    return f"{boot}:{fields[_STAT_START_TICKS]}"
