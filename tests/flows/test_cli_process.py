@@ -8,7 +8,7 @@ import sys
 
 from shardlift.emulator.testing import emulator
 
-SLOW = {"alembic", "asyncio", "asyncssh", "cryptography", "fastapi", "httpx", "opensearchpy", "pydantic"}
+SLOW = {"alembic", "asyncio", "asyncssh", "cryptography", "fastapi", "httpx", "aiohttp", "pydantic"}
 SLOW |= {"sqlalchemy", "structlog"}
 
 

@@ -9,7 +9,7 @@ import pytest
 from shardlift.engine import transport
 from shardlift.engine.calls import Call
 from shardlift.engine.rest import RestEngine
-from shardlift.engine.transport import Transport, _Connection
+from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError
 from tests.unit.engine_servers import (
     HANG,
@@ -225,7 +225,15 @@ async def test_json_that_nests_without_an_end_is_named() -> None:
         assert "is not JSON" in (await failure(endpoints)).message
 
 
-async def test_an_ipv6_address_keeps_its_brackets() -> None:
-    """The library would ask for `http://::1:9200/`. Not every machine has such an address to listen on."""
-    assert _Connection("::1").hostname == "[::1]"
-    assert _Connection("10.0.0.1").hostname == "10.0.0.1"
+@pytest.mark.parametrize(
+    ("given", "asked"),
+    [
+        ("http://[::1]:9201", "http://[::1]:9201"),
+        ("http://[::1]", "http://[::1]:9200"),
+        ("http://node:80/", "http://node"),
+        ("https://proxy/my search", "https://proxy/my%20search"),
+    ],
+)
+def test_a_url_keeps_its_brackets_and_its_path_and_gets_the_port_of_the_engines(given: str, asked: str) -> None:
+    """Not every machine has such an address or port to listen on."""
+    assert transport._base(given) == asked

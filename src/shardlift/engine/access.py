@@ -10,10 +10,7 @@ from dataclasses import replace
 from http import HTTPStatus
 from urllib.parse import urlsplit
 
-from opensearchpy.exceptions import ConnectionError as NoConnectionError
-from opensearchpy.exceptions import ConnectionTimeout, SerializationError, TransportError
-
-from shardlift.engine.calls import Call
+from shardlift.engine.calls import Call, CallError
 from shardlift.engine.transport import TooLargeError, Transport
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.model import Access
@@ -153,15 +150,13 @@ async def cluster_name(transport: Transport) -> str:
     for url in transport.order():
         try:
             answer = await transport.send(url, _NAME, timeout_s=_CONNECT_S)
-        except ConnectionTimeout:
-            failure = unreachable(url, TimeoutError())
-        except NoConnectionError as error:
-            failure = unreachable(url, _cause(error.info))
-        except (TransportError, SerializationError) as error:
-            status = error.status_code if isinstance(error, TransportError) else None
-            if status in _REFUSED:
+        except CallError as error:
+            if error.status in _REFUSED:
                 await transport.ask(_NAME)  # raises the error that explains the refusal
-            failure = _no_engine(url) if status not in _UNAVAILABLE else _unavailable(url, status)
+            if error.cause is not None:
+                failure = unreachable(url, _cause(error.cause))
+            else:
+                failure = _unavailable(url, error.status) if error.status in _UNAVAILABLE else _no_engine(url)
         else:
             if isinstance(answer, Mapping) and "cluster_name" in answer:
                 transport.answered(url)

@@ -36,6 +36,14 @@ class Call:
     master: bool = False
 
 
+class CallError(Exception):
+    """A call has failed at one node. `status`: of its refusal. `cause`: why there is no answer at all."""
+
+    def __init__(self, reason: str, status: int | None = None, cause: Exception | None = None) -> None:
+        super().__init__(reason)
+        self.status, self.cause = status, cause
+
+
 IDENTITY = Call("GET", "/_cluster/state/master_node", {"local": "true", "filter_path": "cluster_uuid"})
 
 _COPY = "routing_table.indices.*.shards.*."

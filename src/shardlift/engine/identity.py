@@ -12,8 +12,6 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
-from opensearchpy.exceptions import SerializationError, TransportError
-
 from shardlift.engine import calls
 from shardlift.errors import EngineError, may_pass
 
@@ -22,12 +20,8 @@ _TIMEOUT_S = 3.0
 _NO_CLUSTER = "_na_"  # what a node says until it has joined one
 
 
-class StrayError(TransportError):
-    """The node belongs to another cluster, or to none yet."""
-
-
 class Identity:
-    """Which nodes belong to the cluster. `send` makes one call to one node, and raises the errors of the library.
+    """Which nodes belong to the cluster. `send` makes one call to one node, and raises CallError.
 
     Without `cluster_uuid`, the cluster is the one that most nodes name.
     """
@@ -55,18 +49,18 @@ class Identity:
         self._answered_s[node] = asyncio.get_running_loop().time()
 
     async def require(self, node: str, timeout_s: float) -> None:
-        """Raise an error of the library unless the node belongs to the cluster, or may not say it."""
+        """Raise CallError unless the node belongs to the cluster, or may not say it."""
         if self._is_known(node) or (wanted := await self.cluster_uuid()) is None or self._is_known(node):
             return
         try:
             found = _cluster_in(await self._send(node, calls.IDENTITY, timeout_s=timeout_s))
-        except TransportError as error:
-            if isinstance(error.status_code, int) and not may_pass(error.status_code):
+        except calls.CallError as error:
+            if not may_pass(error.status):
                 return  # the login may not read it
             raise
         if found not in {None, wanted}:
             state = "has not joined the cluster" if found == _NO_CLUSTER else "answers, but belongs to another cluster"
-            raise StrayError("N/A", state, None)
+            raise calls.CallError(f"{node} {state}")
         self.answered(node)
 
     def _is_known(self, node: str) -> bool:
@@ -102,7 +96,7 @@ class Identity:
         """Return the cluster that the node names, None if it does not answer or may not say it."""
         try:
             return _cluster_in(await self._send(node, calls.IDENTITY, timeout_s=_TIMEOUT_S))
-        except (TransportError, SerializationError):
+        except calls.CallError:
             return None
 
 

@@ -19,21 +19,13 @@ from collections.abc import Iterator, Mapping
 from http import HTTPStatus
 from ssl import SSLContext
 from typing import Any
+from urllib.parse import urlencode
 
-from aiohttp import ClientPayloadError, ClientResponse
-from opensearchpy import AIOHttpConnection, AsyncOpenSearch
-from opensearchpy.exceptions import (
-    ConnectionError as NoConnectionError,
-)
-from opensearchpy.exceptions import (
-    ConnectionTimeout,
-    SerializationError,
-    TransportError,
-)
-from opensearchpy.serializer import JSONSerializer
+import aiohttp
+from yarl import URL
 
-from shardlift.engine.calls import Call
-from shardlift.engine.identity import Identity, StrayError
+from shardlift.engine.calls import Call, CallError
+from shardlift.engine.identity import Identity
 from shardlift.errors import EngineError, may_pass
 
 Json = Any
@@ -41,83 +33,15 @@ Json = Any
 
 _PAUSE_FIRST_S = 0.05
 _PAUSE_MAX_S = 1.0
+_CONNECTIONS = 10  # to each node
+_LENGTH_MAX = 500
 _ANSWER_MAX = 256 << 20
 _LARGE = 1 << 20  # characters; a thread reads such answers, or other clusters would wait
 _MASTER_SHARE = 0.8  # of an attempt's time; the rest lets the engine's own "no master" answer reach us
 
 
-class _Connection(AIOHttpConnection):
-    """A connection that logs nothing. An EngineError reports each failure, and no user needs hints on parameters."""
-
-    _closed = False
-
-    def __init__(self, host: str = "localhost", **options: Any) -> None:
-        super().__init__(host, **options)
-        if ":" in host:  # the library forgets the brackets of IPv6 addresses
-            self.hostname = f"[{host}]"
-
-    def log_request_fail(self, *_args: Any, **_kwargs: Any) -> None:
-        return
-
-    def _raise_warnings(self, *_headers: Any) -> None:
-        return
-
-    async def close(self) -> None:
-        self._closed = True
-        await super().close()
-
-    async def _create_aiohttp_session(self) -> None:
-        if self._closed:  # other calls still run if one of several fails, and nobody would close their new session
-            raise NoConnectionError("N/A", "the client is closed", None)
-        await super()._create_aiohttp_session()
-        self.session._response_class = _Answer  # noqa: SLF001  (the library has no option for it)
-
-
-class TooLargeError(ClientPayloadError):
-    pass
-
-
-class _Answer(ClientResponse):
-    """An answer of limited size, because a broken or hostile node could send one without an end."""
-
-    async def text(self, encoding: str | None = None, errors: str = "strict") -> str:
-        del encoding, errors
-        if self._body is None:
-            body = bytearray()
-            async for part in self.content.iter_any():
-                body += part
-                if len(body) > _ANSWER_MAX:
-                    body.clear()
-                    self.close()
-                    raise TooLargeError
-            self._body = bytes(body)
-        return self._body.decode("utf-8", "surrogatepass")
-
-
-class _Unread(str):
-    """JSON that nobody has read yet. Some answers are plain text, and stay so."""
-
-    __slots__ = ()
-
-
-class _AsText(JSONSerializer):
-    """Leaves answers as they are. `_decoded` reads them."""
-
-    def loads(self, s: str) -> Json:
-        return _Unread(s)
-
-
-def _decode(text: str) -> Json:
-    try:
-        return json.loads(text)
-    except (ValueError, RecursionError) as error:
-        raise SerializationError(text[:_LENGTH_MAX], error) from None
-
-
-async def _decoded(body: Json) -> Json:
-    if not isinstance(body, _Unread):
-        return body
-    return await asyncio.to_thread(_decode, body) if len(body) > _LARGE else _decode(body)
+class TooLargeError(aiohttp.ClientPayloadError):
+    """A broken or hostile node could send an answer without an end."""
 
 
 class Transport:
@@ -138,23 +62,14 @@ class Transport:
     ) -> None:
         if not endpoints:
             raise EngineError("Shardlift knows no node of the cluster", remedy="see `shardlift cluster show`")
-        self._timeout_s = request_timeout_s
+        self.timeout_s = request_timeout_s
         self._last_good = next(iter(endpoints))
-        # One client per node, so that we choose the node and the time limit. The library's own pool hides both.
-        options: dict[str, Any] = {} if authorization is None else {"headers": {"authorization": authorization}}
-        if tls is not None:
-            options["ssl_context"] = tls
-        self._clients = {
-            name: AsyncOpenSearch(
-                hosts=[url],
-                connection_class=_Connection,
-                max_retries=0,
-                retry_on_timeout=False,
-                serializer=_AsText(),
-                **options,
-            )
-            for name, url in endpoints.items()
-        }
+        self._urls = {name: _base(url) for name, url in endpoints.items()}
+        login = {} if authorization is None else {"Authorization": authorization}
+        self._headers = {"Content-Type": "application/json", "User-Agent": "shardlift", **login}
+        self._tls = tls
+        self._session: aiohttp.ClientSession | None = None
+        self._closed = False
         self.identity = Identity(tuple(endpoints), self.send, cluster_uuid)
 
     async def ask(self, call: Call) -> Json:
@@ -166,54 +81,79 @@ class Transport:
 
     async def ask_node(self, name: str, call: Call, *, timeout_s: float) -> Json:
         """Return the answer of this node. Tries once and raises EngineError if it fails."""
-        if name not in self._clients:
+        if name not in self._urls:
             raise EngineError(f"{call.method} {call.path}: Shardlift knows no address of the node {name}")
         try:
             return await self.send(name, call, timeout_s=timeout_s)
-        except (TransportError, SerializationError) as error:
-            status = _status(error)
-            raise EngineError(f"{call.method} {call.path}: {_reason(name, error, timeout_s)}", status=status) from None
+        except CallError as error:
+            raise EngineError(f"{call.method} {call.path}: {error}", status=error.status) from None
 
     async def send(self, name: str, call: Call, *, timeout_s: float, wait_s: float | None = None) -> Json:
-        """Send the call once to one node. Raises the library's own errors."""
+        """Send the call once to one node. Raises CallError."""
         params: dict[str, object] = dict(call.params)
         if wait_s is not None:
             params["timeout"] = _millis(wait_s)
         if call.master:
             params["master_timeout"] = _millis(max(0.1, (timeout_s - (wait_s or 0)) * _MASTER_SHARE))
-        request = self._clients[name].transport.perform_request(
-            call.method, call.path, params=params, body=call.body, timeout=timeout_s
-        )
+        url = URL(f"{self._urls[name]}{call.path}?{urlencode(params)}", encoded=True)
         try:
-            # The library's limit does not include the wait for a free connection. Ours does.
-            return await _decoded(await asyncio.wait_for(request, timeout_s + 1))
-        except TimeoutError:
-            raise ConnectionTimeout("TIMEOUT", "no answer", None) from None
-        except TransportError as error:
-            if error.status_code in call.answers and isinstance(error.info, Mapping):
-                return error.info
-            raise
+            async with asyncio.timeout(timeout_s):
+                status, kind, text = await self._exchange(call, url)
+        except (aiohttp.ClientError, OSError, UnicodeError) as error:
+            raise CallError(f"{name} {_no_answer(error, timeout_s)}", cause=error) from None
+        good = HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES
+        if good and (kind == "text/plain" or not text):
+            return text
+        try:
+            body = await asyncio.to_thread(json.loads, text) if len(text) > _LARGE else json.loads(text)
+        except (ValueError, RecursionError):
+            if good:
+                raise CallError(f"{name} answered something that is not JSON") from None
+            body = None
+        if good or (status in call.answers and isinstance(body, Mapping)):
+            return body
+        raise CallError(_refusal(name, status, error_reason(body, text)), status)
+
+    async def _exchange(self, call: Call, url: URL) -> tuple[int, str, str]:
+        """Return status, content type and text of the answer."""
+        if self._closed:  # other calls still run if one of several fails, and nobody would close their new session
+            raise aiohttp.ClientConnectionError
+        self._session = self._session or aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(limit=0, limit_per_host=_CONNECTIONS, ssl=self._tls or True),
+            headers=self._headers,
+            skip_auto_headers=("Accept", "Accept-Encoding"),
+            cookie_jar=aiohttp.DummyCookieJar(),
+            timeout=aiohttp.ClientTimeout(),
+        )
+        sent = json.dumps(call.body) if isinstance(call.body, Mapping) else call.body
+        data = None if sent is None else sent.encode("utf-8", "surrogatepass")
+        async with self._session.request(call.method, url, data=data) as answer:
+            body = bytearray()
+            async for part in answer.content.iter_any():
+                body += part
+                if len(body) > _ANSWER_MAX:
+                    body.clear()
+                    raise TooLargeError
+            return answer.status, answer.content_type, body.decode("utf-8", "surrogatepass")
 
     def order(self) -> tuple[str, ...]:
         """Return all nodes, first the one that answered last."""
-        names = tuple(self._clients)
+        names = tuple(self._urls)
         at = names.index(self._last_good)
         return names[at:] + names[:at]
 
     def knows(self, name: str) -> bool:
         """Return whether we know the address of this node."""
-        return name in self._clients
+        return name in self._urls
 
     def answered(self, name: str) -> None:
         self._last_good = name
         self.identity.answered(name)
 
-    @property
-    def timeout_s(self) -> float:
-        return self._timeout_s
-
     async def close(self) -> None:
-        await asyncio.gather(*(client.close() for client in self._clients.values()))
+        self._closed = True
+        if self._session is not None:
+            await self._session.close()
 
 
 class _Attempt:
@@ -229,20 +169,22 @@ class _Attempt:
         self._status: int | None = None
 
     async def run(self) -> Json:
-        for pause_s in _pauses():
+        pause_s = _PAUSE_FIRST_S
+        while True:  # ends by the clock
             alive = False
             for name, share in self._shares():
                 try:
                     answer = await self._send(name, share)
-                except (TransportError, SerializationError) as error:
-                    self._judge(name, error, share)
-                    alive = alive or not _refused(error)
+                except CallError as error:
+                    self._judge(name, error)
+                    alive = alive or not _refused(error.cause)
                 else:
                     self._transport.answered(name)
                     return answer
             if not alive or self._left() <= pause_s:
                 break
             await asyncio.sleep(pause_s)
+            pause_s = min(pause_s * 2, _PAUSE_MAX_S)
         answers = "; ".join(self._answers.values())
         raise EngineError(f"{self._what()}: no node could answer: {answers}", status=self._status)
 
@@ -265,11 +207,10 @@ class _Attempt:
             spare = max(0.1, self._left() - held)
             yield name, held + (spare if at == len(order) - 1 else spare / 2)
 
-    def _judge(self, name: str, error: TransportError | SerializationError, share_s: float) -> None:
+    def _judge(self, name: str, error: CallError) -> None:
         """Note the answer of the node. Raises EngineError if no other node would answer anything else."""
-        reason = _reason(name, error, share_s)
-        status = _status(error)
-        if isinstance(error, NoConnectionError) and isinstance(error.info, TooLargeError):
+        reason, status = str(error), error.status
+        if isinstance(error.cause, TooLargeError):
             raise EngineError(
                 f"{self._what()}: {reason}", remedy="please report it, with the number of nodes and indices"
             ) from None
@@ -277,7 +218,7 @@ class _Attempt:
             self._transport.answered(name)
             raise EngineError(f"{self._what()}: {reason}", status=status, remedy=_login_remedy(status)) from None
         # The last try may have almost no time. Its timeout must not hide what the node said before.
-        if name not in self._answers or not isinstance(error, ConnectionTimeout):
+        if name not in self._answers or not isinstance(error.cause, TimeoutError):
             self._answers[name] = reason
         self._status = status if status is not None else self._status
 
@@ -288,23 +229,15 @@ class _Attempt:
         return f"{self._call.method} {self._call.path}"
 
 
-def _pauses() -> Iterator[float]:
-    """Yield the seconds to wait between two rounds. The caller's time limit ends this."""
-    pause_s = _PAUSE_FIRST_S
-    while pause_s > 0:
-        yield pause_s
-        pause_s = min(pause_s * 2, _PAUSE_MAX_S)
+def _base(url: str) -> str:
+    """Return the URL with its port. Plain HTTP without one means that of the engines."""
+    found = URL(url)
+    return str(found.with_port(9200) if (found.scheme, found.explicit_port) == ("http", None) else found).rstrip("/")
 
 
-def _refused(error: TransportError | SerializationError) -> bool:
+def _refused(cause: Exception | None) -> bool:
     """Return whether nothing listens there. Then a second round is useless."""
-    cause = error.info if isinstance(error, NoConnectionError) else None
     return isinstance(cause, OSError) and cause.errno in (errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH)
-
-
-def _status(error: TransportError | SerializationError) -> int | None:
-    status = error.status_code if isinstance(error, TransportError) else None
-    return status if isinstance(status, int) else None
 
 
 def _login_remedy(status: int | None) -> str | None:
@@ -322,35 +255,23 @@ def missing_privilege(reason: str) -> str | None:
     return found[1] if found else None
 
 
-def _no_answer(error: NoConnectionError) -> str:
-    if isinstance(error.info, TooLargeError):
+def _no_answer(cause: Exception, timeout_s: float) -> str:
+    if isinstance(cause, TimeoutError):
+        return f"did not answer within {timeout_s:.1f} s"
+    if isinstance(cause, TooLargeError):
         return f"sent an answer of more than {_ANSWER_MAX >> 20} MiB"
-    return f"{'refused' if _refused(error) else 'dropped'} the connection"
+    return f"{'refused' if _refused(cause) else 'dropped'} the connection"
 
 
-def _reason(name: str, error: TransportError | SerializationError, timeout_s: float) -> str:
-    """Return why the call failed at one node, as text for people."""
-    if isinstance(error, SerializationError | StrayError):
-        return f"{name} {error.error if isinstance(error, StrayError) else 'answered something that is not JSON'}"
-    if isinstance(error, ConnectionTimeout):
-        return f"{name} did not answer within {timeout_s:.1f} s"
-    if isinstance(error, NoConnectionError):
-        return f"{name} {_no_answer(error)}"
-    reason = error_reason(error.info, error.error)
-    action = missing_privilege(reason) if error.status_code == HTTPStatus.FORBIDDEN else None
-    if action is not None:
+def _refusal(name: str, status: int, reason: str) -> str:
+    if status == HTTPStatus.FORBIDDEN and (action := missing_privilege(reason)):
         return f"the login lacks the privilege {action}"
-    if error.status_code == HTTPStatus.UNAUTHORIZED:
-        return f"{name} refuses the login"
-    return f"{name} answered {error.status_code}: {reason}"
+    return f"{name} refuses the login" if status == HTTPStatus.UNAUTHORIZED else f"{name} answered {status}: {reason}"
 
 
 def _millis(seconds: float) -> str:
     """Return a time value as engines write it."""
     return f"{int(seconds * 1000)}ms"
-
-
-_LENGTH_MAX = 500
 
 
 def error_reason(info: object, fallback: object) -> str:
