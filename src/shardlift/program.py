@@ -37,9 +37,13 @@ class Ended:
     took_s: float
 
     @property
-    def said(self) -> str:
-        """Continue a sentence with the end of the output."""
-        return f"; its last output was: {self.output[-_SHOWN:]}" if self.output else ""
+    def evidence(self) -> dict[str, object]:
+        return {"exit_code": self.code, "took_s": round(self.took_s, 3), "output": self.output}
+
+
+def said(output: str) -> str:
+    """Continue a sentence with the end of the output."""
+    return f"; its last output was: {one_line(output)[-_SHOWN:]}" if output.strip() else ""
 
 
 async def run_program(

@@ -19,7 +19,7 @@ from shardlift.errors import RefusedError
 from shardlift.execution.executor import Event
 from shardlift.images.catalogue import Catalogue
 from shardlift.model import Cluster, ClusterStatus, Finding, Severity, Strategy, Task
-from shardlift.server.local_backend import LocalBackend
+from shardlift.server.real_backend import RealBackend
 from shardlift.service.opening import open_service
 from shardlift.service.requests import CheckReport, UpgradeRequest
 from shardlift.service.service import Service
@@ -160,7 +160,8 @@ async def managed_cluster(real: RealCluster, **settings: float) -> AsyncIterator
         heap_mib=512,
         nodes=real.nodes,
     )
-    backend = LocalBackend(Catalogue(real.images), real.driver)
+    backend = RealBackend(Catalogue(real.images), Settings(home=real.images.parent))
+    backend.local = real.driver
     async with (
         open_service(home, backend=backend, clock=SystemClock(), role="test") as service,
         ClusterClient([node.url for node in real.nodes], timeout_s=40, deadline_s=60) as client,

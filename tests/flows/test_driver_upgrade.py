@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
+import signal
 import subprocess
 import sys
 from collections.abc import Callable, Coroutine, Iterator
@@ -15,6 +16,7 @@ from typing import Any
 import pytest
 
 from shardlift.errors import DriverError
+from shardlift.hosts.this_machine import FolderAgent, ThisMachine
 from shardlift.model import EngineKind
 from tests.driver_fakes import FakeHost, make_archive, make_image, open_home
 from tests.engine.plugin import install
@@ -362,27 +364,49 @@ STEPS: tuple[Step, ...] = (_create, edit, _backup, _switch, _edit_again, _backup
 CHANGES = ("os.rename", "os.mkdir", "os.remove", "os.rmdir", "os.symlink", "os.chown", "os.chmod", "shutil.rmtree")
 
 
-def _die_at(point: int, step: Step, host: FakeHost) -> bool:
-    """Do the step in a process that dies, as by kill -9, before its `point`-th change of the disk.
+# Put before the agent: it reports each of these programs, and dies before the one that has the number $left.
+DEADLY = "".join(
+    f'{name}() {{ echo >>"$tally"; test $(wc -l <"$tally") != $left || kill -9 0; command {name} "$@"; }}\n'
+    for name in ("mkdir", "mv", "ln", "rm", "rmdir", "touch", "chown", "sync")
+)
 
-    A call of the agent is one change, because it goes on without us. Returns whether it died.
+
+def _die_at(point: int, step: Step, host: FakeHost) -> bool:
+    """Do the step in a process that dies with its agent, as by kill -9, before their `point`-th change of the disk.
+
+    Returns whether it died.
     """
+    tally = host.home / "tally"
+    tally.write_text("")
+    descriptor = os.open(tally, os.O_WRONLY | os.O_APPEND)
+
+    def change() -> None:
+        os.write(descriptor, b"\n")
+        if tally.stat().st_size == point:
+            os._exit(42)
+
+    def count_down(event: str, arguments: tuple[Any, ...]) -> None:
+        opens = event == "open" and not isinstance(arguments[0], int) and isinstance(arguments[1], str)
+        if event in CHANGES or (opens and set(arguments[1]) & set("wax+")):
+            change()
+
+    class Deadly(ThisMachine):
+        async def run(self, argv, **options):
+            words = list(argv)
+            at = words.index("-c") + 1
+            words[at] = f"tally={tally} left={point}\n{DEADLY}{words[at]}"
+            if "write" in words:  # the engine's user does this
+                change()
+            ended = await super().run(words, **options)
+            return os._exit(42) if ended.code == 128 + signal.SIGKILL else ended
 
     async def work() -> None:
-        count = 0
-
-        def count_down(event: str, arguments: tuple[Any, ...]) -> None:
-            nonlocal count
-            writes = event == "open" and isinstance(arguments[1], str) and set(arguments[1]) & set("wax+")
-            if event in (*CHANGES, "subprocess.Popen") or writes:
-                count += 1
-                if count == point:
-                    os._exit(42)
-
+        host.driver.agent = lambda _node: FolderAgent(Deadly())
         sys.addaudithook(count_down)
         await step(host)
 
     code = exit_code(fork(work))
+    os.close(descriptor)
     assert code in (0, 42)
     return code == 42
 
@@ -412,4 +436,4 @@ def test_a_repeated_step_completes_the_work_after_a_crash_at_any_point(host: Fak
         assert host.tree() == wanted, f"after a crash before change {point}"
     else:
         raise AssertionError("more than 500 points of change")
-    assert point > 3
+    assert point > (2 if STEPS[index] is _discard else 3)  # it has two changes: the script and the data go

@@ -114,8 +114,7 @@ async def test_data_nodes_move_first_and_without_it(lab: Lab) -> None:
 async def test_operators_can_see_it(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:
     report = await lab.service.check_move(spread(lab))
     assert report.plan is not None
-    assert report.plan.temporary_master is not None
-    assert report.plan.temporary_master.spare == SPARE_NAME
+    assert {node.spare for node in report.plan.nodes if node.stands_in} == {SPARE_NAME}
     assert report.forecast is not None
     assert report.forecast.copies == 0
     shown = CheckAnswer.model_validate(report).model_dump(mode="json")
@@ -252,7 +251,7 @@ async def test_elasticsearch_6_with_a_temporary_master(fast_home: Path) -> None:
     async with open_lab(fast_home, masters=(A,) * 4, runs=image, images=(image,)) as lab:
         lab.world.persistent["discovery.zen.minimum_master_nodes"] = "3"
         task = await lab.service.move(spread(lab))
-        assert task.plan.temporary_master is not None
+        assert any(node.stands_in for node in task.plan.nodes)
         done = await lab.drive()
         assert done.status is TaskStatus.SUCCESS, done.fail_message
         assert lab.spares == []

@@ -212,4 +212,4 @@ async def test_nodes_of_an_adopted_cluster_move_to_its_spare_hosts(
         known = await service.cluster(cluster.id)
         moved = service.backend.relocated(known, node.name, "10.9.9.9", "h9")
         assert moved.node(node.name).url == f"http://10.9.9.9:{node.http_port}"
-        assert not service.backend.spare_hosts(moved), "h9 has a node now"
+        assert not service.spare_hosts.of(moved), "h9 has a node now"

@@ -184,7 +184,6 @@ def test_this_file_has_an_example_for_each_rule() -> None:
         ({}, None, ""),
         ({"source_problem": "NO_PUBKEY 1234", "offered": ("2.19.4",)}, Severity.BLOCK, "NO_PUBKEY 1234"),
         ({"source_problem": "NO_PUBKEY 1234"}, Severity.WARN, "NO_PUBKEY 1234"),  # another source has the target
-        ({"obstacles": ("the data is in /opt/es",)}, Severity.BLOCK, "/opt/es"),
         ({"installed": Installed("archive", "opensearch", "2.19.4", "installed"), "offered": ()}, None, ""),
         ({"offered": (str(NEW.version),)}, Severity.WARN, "2.19.4 is missing"),
         ({"source_problem": "gone", "sendable": ((str(NEW.version), "deb"), ("2.19.4", "deb"))}, None, ""),

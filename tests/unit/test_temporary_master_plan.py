@@ -63,7 +63,7 @@ def test_elasticsearch_6_gets_one_only_if_its_minimum_stays_a_majority(
     asked = on_elasticsearch_6(moving(masters=masters), least)
     plan, _, findings = plan_and_forecast(asked)
     assert plan is not None, findings
-    assert (plan.temporary_master is not None) is added
+    assert any(node.stands_in for node in plan.nodes) is added
     found = [one for one in findings if one.rule == "master_quorum"]
     assert [one.severity for one in found] == ([] if added else [Severity.WARN])
     assert all("minimum_master_nodes" in one.evidence for one in found)
@@ -96,11 +96,11 @@ def test_masters_with_data_need_none() -> None:
     nodes = tuple(replace(node, roles=BOTH) for node in asked.seen.nodes)
     plan, _, findings = plan_and_forecast(replace(asked, seen=replace(asked.seen, nodes=nodes)))
     assert plan is not None, findings
-    assert plan.temporary_master is None
+    assert not any(node.stands_in for node in plan.nodes)
 
 
 @pytest.mark.parametrize("kind", [TaskKind.UPGRADING, TaskKind.REBOOTING, TaskKind.REPLACING])
 def test_other_tasks_need_none(kind: TaskKind) -> None:
     plan, _, findings = plan_and_forecast(moving(kind=kind, to_zones={}))
     assert plan is not None, findings
-    assert plan.temporary_master is None
+    assert not any(node.stands_in for node in plan.nodes)

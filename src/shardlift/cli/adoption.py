@@ -95,7 +95,6 @@ def inspect(
             "node": name,
             "engine": f"{host['package']} {host['version']} in {host['home']} ({host['kind']}, {host['state']}{held})",
             "offered": "Shardlift sends the archive" if host["kind"] == "archive" else offered,
-            "obstacles": ", ".join(host["obstacles"]) or "none",
             "java": f"{host['java_version']} in {host['java']}",
             "free": free,
             "certificates": ", ".join(f"{file} until {_day(end_s)}" for file, end_s in host["certificates"].items()),

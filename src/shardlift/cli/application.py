@@ -114,18 +114,9 @@ class _Work:
     """
 
     def __init__(self, service: Service, cluster_id: str) -> None:
-        from shardlift.execution.runner import Runner  # noqa: PLC0415 - slow to import, and most commands run no task
-
         self._service = service
         self._cluster_id = cluster_id
-        self._runner = Runner(
-            service.store,
-            service.leases,
-            backend=service.backend,
-            settings=service.settings,
-            clock=service.clock,
-            mine=self._mine,
-        )
+        self._runner = service.runner(mine=self._mine)
         self._jobs: list[asyncio.Task[None]] = []
 
     @classmethod

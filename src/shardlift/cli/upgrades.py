@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated
 
@@ -101,6 +100,7 @@ def check(
     If one upgrade is not enough, this also shows the upgrade path that `upgrade` offers.
     """
     client = client_of(context)
+    body: Document = {"image": to, "strategy": strategy, "batch_size": batch_size, "backup_check": backup_check}
     if ":" in cluster:  # no name has one, and people forget https://
         if rehearse:
             raise UsageError(
@@ -113,12 +113,9 @@ def check(
             cluster, user=user, password_file=password_file, api_key_file=api_key_file, token_file=token_file,
             client_cert=client_cert, ca=ca, fingerprint=fingerprint, insecure=insecure,
         )  # fmt: skip
-        asked = {"image": to, "strategy": strategy or Strategy.AUTO, "batch_size": batch_size}
-        raise typer.Exit(_check_url(client, access | asked | {"backup_check": backup_check}, report, as_json=as_json))
-    body = _body(
-        to, via, strategy, batch_size, backup_check=backup_check, load_check=load_check, policy={"canary": canary}
-    )
-    body["rehearse"] = rehearse
+        asked = access | body | {"strategy": strategy or Strategy.AUTO}
+        raise typer.Exit(_check_url(client, asked, report, as_json=as_json))
+    body |= {"via": via or [], "load_check": load_check, "rehearse": rehearse, "policy": {"canary": canary}}
     found = client.post("clusters", cluster, "checks", body=body)
     path = upgrade_path_or_none(client, cluster, body)
     if as_json:
@@ -172,8 +169,8 @@ def upgrade(
     """
     session, client = session_of(context), client_of(context)
     policy = policy_body(canary=canary, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
-    body = _body(to, via, strategy, batch_size, backup_check=backup_check, load_check=load_check, policy=policy)
-    body |= {"reindex": reindex, "rehearse": rehearse}
+    body: Document = {"image": to, "strategy": strategy, "batch_size": batch_size, "backup_check": backup_check}
+    body |= {"via": via or [], "load_check": load_check, "rehearse": rehearse, "policy": policy, "reindex": reindex}
     if commands:
         print_runbook(client.post("clusters", cluster, "runbook", body=body), as_json=as_json)
         return
@@ -202,27 +199,6 @@ def print_runbook(found: Document, *, as_json: bool) -> None:
         typer.echo(printable(f"- {where}: {action['command']}"))
         if action["until"]:
             typer.echo(printable(f"  until {action['until']}"))
-
-
-def _body(
-    image: str,
-    via: list[str] | None,
-    strategy: Strategy | None,
-    batch_size: int,
-    *,
-    backup_check: bool,
-    load_check: bool,
-    policy: Mapping[str, object],
-) -> dict[str, object]:
-    return {
-        "image": image,
-        "via": via or [],
-        "strategy": strategy,
-        "batch_size": batch_size,
-        "backup_check": backup_check,
-        "load_check": load_check,
-        "policy": policy,
-    }
 
 
 def print_report(client: Client, report: Document) -> None:

@@ -18,7 +18,6 @@ from pathlib import Path
 
 from shardlift.emulator.faults import create_emulator_app
 from shardlift.errors import ShardliftError, UsageError
-from shardlift.execution.runner import Runner
 from shardlift.hosts.kinds import kind_of
 from shardlift.images.catalogue import Catalogue
 from shardlift.model import Cluster, InstanceType, Simulation, Strategy
@@ -226,14 +225,7 @@ async def _answering(service: Service) -> AsyncIterator[str]:
 
 @asynccontextmanager
 async def _driving(service: Service) -> AsyncIterator[None]:
-    runner = Runner(
-        service.store,
-        service.leases,
-        backend=service.backend,
-        settings=service.settings,
-        clock=service.clock,
-        rest_s=_REST_S,
-    )
+    runner = service.runner(rest_s=_REST_S)
     loops = (runner.run(), service.upgrade_paths.run(_REST_S), service.snapshots.run())
     running = [asyncio.create_task(loop) for loop in loops]
     try:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Protocol
+from typing import Any, Protocol, Self
 
 from shardlift.model import (
     ClusterSettings,
@@ -89,9 +89,7 @@ class Engine(Protocol):
     call. Node names are the engine's `node.name`, which are the same as Shardlift's.
     """
 
-    @property
-    def indices(self) -> Indices:
-        """Return the calls for single indices."""
+    indices: Indices
 
     async def observe(self, *, readiness: bool = False, backups: bool = False) -> Observation:
         """Read everything that the rules need. This takes about ten calls, so do not poll it.
@@ -214,3 +212,9 @@ class Engine(Protocol):
 
     async def close(self) -> None:
         """Close all connections."""
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

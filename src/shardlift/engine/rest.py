@@ -15,6 +15,7 @@ from shardlift.engine import calls, parse
 from shardlift.engine.access import cluster_name, tls_context
 from shardlift.engine.calls import Call
 from shardlift.engine.indices import RestIndices
+from shardlift.engine.protocol import Engine
 from shardlift.engine.readiness import read_readiness, templates
 from shardlift.engine.transport import Transport, error_reason
 from shardlift.errors import EngineError, SameNameError
@@ -63,7 +64,7 @@ _DETAILED_SNAPSHOTS = 10  # of each repository, because the engine reads a file 
 _CLOSED_SHARDS = Version(7, 2, 0)  # before, a closed index has no shards, and a call that includes it fails
 
 
-class RestEngine:
+class RestEngine(Engine):
     """Implements `engine.protocol.Engine`.
 
     A long poll and a flush have more time than the transport gives each call. `refused` says which optional calls of
@@ -72,7 +73,7 @@ class RestEngine:
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
-        self.indices = RestIndices(transport)
+        self.indices: RestIndices = RestIndices(transport)
         self.refused: list[str] = []
         self._closed_have_shards = False  # once true, it stays so, because nodes are only upgraded
 
@@ -283,8 +284,10 @@ class RestEngine:
         await self._transport.ask(calls.delete_snapshot(repository, name))
 
     async def close(self) -> None:
-        await self.indices.close()
-        await self._transport.close()
+        try:
+            await self.indices.close()
+        finally:
+            await self._transport.close()
 
     async def _members(self) -> tuple[tuple[NodeSeen, ...], str | None]:
         state, info = await asyncio.gather(self._transport.ask(calls.MEMBERS), self._transport.ask(calls.NODES))

@@ -1,8 +1,10 @@
 """Where engines, drivers, images and load balancers come from: real ones or simulated ones."""
 
+# ruff: noqa: ARG002  # the methods name their arguments for those that implement them
+
 from __future__ import annotations
 
-from collections.abc import Mapping
+from abc import ABC, abstractmethod
 from dataclasses import replace
 from typing import Protocol
 
@@ -16,12 +18,24 @@ from shardlift.model.values.releases import release
 from shardlift.settings import Settings
 
 
-class Backend(Protocol):
+class Images(Protocol):
+    """An image catalogue. Simulated nodes run every image without its archive."""
+
+    def all(self) -> tuple[Image, ...]: ...
+
+    def find(self, ref: str) -> Image: ...
+
+
+class Backend(ABC):
     """The outside world, as runner and service need it. The methods with a body fit real clusters."""
 
+    catalogue: Images
+
+    @abstractmethod
     def engine(self, cluster: Cluster) -> Engine:
         """Return a client for the REST API of the cluster. The caller closes it."""
 
+    @abstractmethod
     def driver(self, name: str) -> Owner:
         """Return the driver with this name. Raises UsageError if there is none."""
 
@@ -31,9 +45,11 @@ class Backend(Protocol):
 
     def images(self) -> tuple[Image, ...]:
         """Return all images, best first."""
+        return self.catalogue.all()
 
     def image(self, ref: str) -> Image:
         """Return an image by its id, display name or `engine:version`. Raises NotFoundError."""
+        return self.catalogue.find(ref)
 
     def target(self, cluster: Cluster, ref: str) -> Image:
         """Return the image as `image` does. A version alone, such as `3.4.0`, is one of the cluster's engine."""
@@ -44,33 +60,20 @@ class Backend(Protocol):
 
         If the creation was interrupted, the next attempt calls this again.
         """
-        del cluster, simulation
+        return
 
     def clock(self, cluster: Cluster, real: Clock) -> Clock:
         """Return the clock for work on the cluster. Cluster leases always use the real one."""
-        del cluster
         return real
 
     def load_balancer(self, cluster: Cluster, hook: TrafficHook, settings: Settings) -> LoadBalancer:
         """Return a client for the load balancer that this hook describes."""
-        del cluster
         return open_load_balancer(hook, settings)
 
     def relocated(self, cluster: Cluster, name: str, address: str, host: str) -> Cluster:
         """Return the cluster after this node has moved to another address. `host`: the name of that host."""
-        del host
         nodes = (replace(node, address=address) if node.name == name else node for node in cluster.nodes)
         return replace(cluster, nodes=tuple(nodes))
-
-    def spare_hosts(self, cluster: Cluster) -> Mapping[str, str]:
-        """Return the zone of each host to which nodes of this cluster may move."""
-        del cluster
-        return {}
-
-    def with_spare_hosts(self, cluster: Cluster, hosts: Mapping[str, str]) -> str:
-        """Return the login of an adopted cluster, as the database keeps it, with these spare hosts."""
-        del hosts
-        return cluster.access or ""
 
     async def close(self) -> None:
         """Close all connections to hosts. Work afterwards opens them again."""
@@ -78,4 +81,4 @@ class Backend(Protocol):
 
     def on_step_event(self, cluster: Cluster, what: str, node: str, order: int) -> None:
         """React to an `executor.Event`. An error raised at `begun` fails that sub-step."""
-        del cluster, what, node, order
+        return

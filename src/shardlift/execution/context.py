@@ -12,6 +12,7 @@ from shardlift.execution.load_balancer import ClusterLoadBalancer
 from shardlift.execution.undo_log import UndoLog
 from shardlift.hosts.protocol import Driver, Hosts, Machines, Owner, able
 from shardlift.model import Cluster, Finding, Image, Node, NodePlan, Observation, Policy, Strategy, SubStep, Wait
+from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.settings import Settings
 from shardlift.store.journal import Control, Journal
 
@@ -187,8 +188,13 @@ class StepContext:
         before = frozenset(name for batch in self.upgraded_batches for name in batch)
         return (before | (running if len(running) < len(seen.nodes) else frozenset())) - self.away
 
-    async def abort_requested(self) -> bool:
-        return (await self.control()).aborting
+    def rule_input(self, seen: Observation) -> RuleInput:
+        return RuleInput(seen=seen, cluster=self.cluster, image=self.image, strategy=self.strategy, node=self.node)
+
+    async def unless_aborted(self, when: str) -> None:
+        """Call it where the task may end. Raises AbortedError if someone wants that."""
+        if (await self.control()).aborting:
+            raise AbortedError(f"someone aborted the task {when}")
 
     async def rounds(self, timeout_s: float, *, pause_last_s: float = _PAUSE_LAST_S) -> AsyncIterator[float]:
         """Yield the seconds left until `timeout_s` have passed, with growing pauses of up to `pause_last_s`.

@@ -15,12 +15,11 @@ from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from shardlift.execution.context import AbortedError, Outcome, StepContext, StepFailedError
-from shardlift.execution.explicit_moves import move_all_copies, move_last_copies
+from shardlift.execution.context import Outcome, StepContext, StepFailedError
+from shardlift.execution.explicit_moves import last_copies_left, move_all_copies, move_last_copies, stalled
 from shardlift.execution.recovery_rate import with_raised_rate
 from shardlift.model import EXCLUDE_ID, EXCLUDE_NAME, CopyState, Explanation, NodeSeen, ShardCopy, SubStep
 from shardlift.planning.blocked_copies import stalled_findings
-from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.safety import last_copies
 
 _LONG_POLL_S = 5.0
@@ -53,7 +52,7 @@ async def evacuate(ctx: StepContext) -> Outcome:
     if ctx.plan.moves_last_copies:
         return await with_raised_rate(ctx, move_last_copies)
     if not ctx.plan.drained:
-        return Outcome("Not needed: the node keeps its data path, and every shard has a started copy on another node.")
+        return last_copies_left(0)
     return await with_raised_rate(ctx, _move_all)
 
 
@@ -61,14 +60,13 @@ async def _move_all(ctx: StepContext) -> Outcome:
     member = await find_member(ctx)
     begun_s = ctx.clock.elapsed_s()
     moved = await move_all_copies(ctx, ctx.settings.drain_timeout_s)
-    progress = _Progress(groups=set(moved.groups))
+    progress = _Progress(groups=set(moved))
     if ctx.plan.canary:
         # By name: when the node comes back, it may have another id.
         await ctx.undo_log.add_token(EXCLUDE_NAME, ctx.node.name)
     left_s = ctx.settings.drain_timeout_s - (ctx.clock.elapsed_s() - begun_s)
     async for _ in ctx.rounds(left_s):
-        if await ctx.abort_requested():
-            raise AbortedError("someone aborted the task while shard copies were leaving the node")
+        await ctx.unless_aborted("while shard copies were leaving the node")
         await _assert_exclusion(ctx, member, progress)
         await ctx.engine.health(wait_stable=True, timeout_s=_LONG_POLL_S)
         shards = await ctx.engine.shards()
@@ -79,7 +77,7 @@ async def _move_all(ctx: StepContext) -> Outcome:
             count = len(progress.groups)
             return Outcome(
                 f"{SubStep.DATA_MIGRATION.desc} {count} shard copies left it.",
-                {"copies_moved": count, "bytes_moved": moved.size_bytes},
+                {"copies_moved": count, "bytes_moved": sum(moved.values())},
             )
         member = await find_member(ctx)
         moving = any(copy.state in (CopyState.RELOCATING, CopyState.INITIALIZING) for copy in left)
@@ -139,16 +137,7 @@ async def _judge(
         return None
     if ctx.clock.elapsed_s() - progress.stuck_since_s < ctx.settings.drain_stalled_s:
         return None
-    rule_input = RuleInput(
-        seen=await ctx.engine.observe(), cluster=ctx.cluster, image=ctx.image, strategy=ctx.strategy, node=ctx.node
-    )
-    findings = stalled_findings(rule_input, ctx.node.name, explained)
-    raise StepFailedError(
-        f"{len(held)} shard copies cannot leave the node and have no started copy elsewhere",
-        evidence={"shards_left": _names(held)},
-        findings=findings,
-        remedy=f"{findings[0].remedy}; then retry: the data stays where it is meanwhile",
-    )
+    raise stalled(now, stalled_findings(ctx.rule_input(await ctx.engine.observe()), ctx.node.name, explained))
 
 
 def _permanent(reason: Explanation) -> bool:

@@ -8,15 +8,14 @@ of the first node move twice: D(1 + 1/N) bytes in all.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from shardlift.execution.context import READING_REST, AbortedError, Outcome, StepContext, StepFailedError
+from shardlift.execution.context import READING_REST, Outcome, StepContext, StepFailedError
 from shardlift.execution.in_flight_limit import Group, begin_moves
-from shardlift.model import CopyState, Finding, Move, MoveVerdict, Observation, ShardCopy
+from shardlift.model import CopyState, Finding, Move, Observation, ShardCopy
 from shardlift.planning.explicit_moves import departures
-from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.planning.safety import last_copies
+from shardlift.planning.safety import last_copies, shard_names
 
 _SLOT_POLL_S = 1.0
 _SLOT_POLL_LAST_S = 5.0
@@ -32,162 +31,112 @@ _TRIES_MAX = 3
 class _Moves:
     """The state of an evacuation between two rounds. If a crash loses it, Shardlift plans the moves again.
 
-    `planned`: moves that have not begun, with their bytes. `begun`: bytes of the copies that the engine has begun to
-    move. `plan_at_s`: the earliest time of the next plan.
+    `everything`: all copies leave, and not only the last ones. `planned`: moves that have not begun, with their bytes.
+    `begun`: bytes of the copies that the engine has begun to move. `plan_at_s`: the earliest time of the next plan. By
+    the last plan, `stuck` says why copies cannot move, and `snapshot` whether primaries wait for a running snapshot.
     """
 
+    everything: bool
     planned: list[tuple[Move, int]] = field(default_factory=list)
     sizes_bytes: dict[Group, int] = field(default_factory=dict)
     begun: dict[Group, int] = field(default_factory=dict)
-    plan_at_s: float = 0.0
-
-
-@dataclass(slots=True)
-class _AllCopies(_Moves):
-    """`snapshot`: primaries wait for a running snapshot."""
-
     tries: Counter[Group] = field(default_factory=Counter)
-    poll_s: float = _SLOT_POLL_S
-    moving: frozenset[Group] = frozenset()
+    plan_at_s: float = 0.0
+    stuck: tuple[Finding, ...] = ()
     snapshot: bool = False
 
 
-@dataclass(slots=True)
-class _LastCopies(_Moves):
-    """`stuck`: why copies cannot move, by the last plan."""
-
-    stuck: tuple[Finding, ...] = ()
-    stuck_since_s: float = 0.0
-
-
-@dataclass(frozen=True, slots=True)
-class Moved:
-    """`groups`: shards of which a copy has left the node. `size_bytes`: the size of these copies."""
-
-    groups: frozenset[Group]
-    size_bytes: int
-
-
-async def move_all_copies(ctx: StepContext, timeout_s: float) -> Moved:
-    """Move all started copies that another node can take. Return when no such copy is left.
+async def move_all_copies(ctx: StepContext, timeout_s: float) -> Mapping[Group, int]:
+    """Move all started copies that another node can take. Return the bytes of each when no such copy is left.
 
     Some copies remain for the allocation filter: closed indices on old engines, copies that an allocation decider
     holds, and indices created in the meantime.
     """
-    work = _AllCopies()
+    work, poll_s, before = _Moves(everything=True), _SLOT_POLL_S, frozenset[Group]()
     async for _ in ctx.rounds(timeout_s, pause_last_s=_PAUSE_S):
-        if await ctx.abort_requested():
-            raise AbortedError("someone aborted the task while shard copies were leaving the node")
+        await ctx.unless_aborted("while shard copies were leaving the node")
         begun_s = ctx.clock.elapsed_s()
         shards = await ctx.engine.shards()
         took_s = ctx.clock.elapsed_s() - begun_s
         waiting, moving = _waiting(shards, ctx.node.name), _moving(shards, ctx.node.name)
         if not waiting and not moving:
             break
-        verdicts = await _begin(ctx, work, waiting, moving, lambda groups: _plan_all(ctx, work, groups))
-        for one in verdicts:
-            work.tries[one.move.group] += 1 if one.allowed else _TRIES_MAX
-        begun = sum(one.allowed for one in verdicts)
-        await ctx.adjust_rate(bool(moving or begun))
+        begun = await _begin(ctx, work, waiting, moving)
         await _report_all(ctx, work, waiting | moving, len(moving) + begun)
         if not moving and not begun and not work.snapshot and not work.planned:
             break
         # Wait until the in-flight limit has room. If reading the shards takes long, wait longer.
-        work.poll_s = _SLOT_POLL_S if begun or moving != work.moving else min(1.5 * work.poll_s, _SLOT_POLL_LAST_S)
-        work.moving = moving
-        wait_s = min(max(work.poll_s, READING_REST * took_s), _POLL_MAX_S)
+        poll_s, before = _SLOT_POLL_S if begun or moving != before else min(1.5 * poll_s, _SLOT_POLL_LAST_S), moving
+        wait_s = min(max(poll_s, READING_REST * took_s), _POLL_MAX_S)
         if moving or begun:
             await ctx.engine.health(wait_stable=True, timeout_s=wait_s)
         else:
             await ctx.clock.sleep(wait_s)
-    return Moved(frozenset(work.begun), sum(work.begun.values()))
+    return work.begun
 
 
 async def move_last_copies(ctx: StepContext) -> Outcome:
     """Move the copies that have no other started copy, and wait until every shard is started elsewhere."""
-    now_s = ctx.clock.elapsed_s()
-    work = _LastCopies(stuck_since_s=now_s, plan_at_s=now_s)
+    work, moved_s = _Moves(everything=False), ctx.clock.elapsed_s()
     async for _ in ctx.rounds(ctx.settings.drain_timeout_s):
-        if await ctx.abort_requested():
-            raise AbortedError("someone aborted the task while shard copies were leaving the node")
+        await ctx.unless_aborted("while shard copies were leaving the node")
         shards = await ctx.engine.shards()
         alone, moving = _alone(shards, ctx.node.name, ctx.away), _moving(shards, ctx.node.name)
         if not alone and not moving:
             await ctx.count_recoveries()
-            return _last_copies_left(len(work.begun))
-        verdicts = await _begin(ctx, work, alone - moving, moving, lambda groups: _plan_last(ctx, work, groups))
-        begun = sum(one.allowed for one in verdicts)
-        await ctx.adjust_rate(bool(moving or begun))
+            return last_copies_left(len(work.begun))
+        begun = await _begin(ctx, work, alone - moving, moving)
         await _report_last(ctx, work, alone, len(moving) + begun)
         if moving or begun:
-            work.stuck_since_s = ctx.clock.elapsed_s()
+            moved_s = ctx.clock.elapsed_s()
             await ctx.engine.health(wait_stable=True, timeout_s=_LONG_POLL_S)
-        elif ctx.clock.elapsed_s() - work.stuck_since_s >= ctx.settings.drain_stalled_s:
-            _stalled(work, alone)
+        elif ctx.clock.elapsed_s() - moved_s >= ctx.settings.drain_stalled_s:
+            raise stalled(alone, work.stuck)
     raise StepFailedError(
         f"the node still had the last copies of shards after {ctx.settings.drain_timeout_s:.0f} s",
         remedy="see why shards move so slowly, raise SHARDLIFT_DRAIN_TIMEOUT_S, then retry",
     )
 
 
-async def _begin(
-    ctx: StepContext,
-    work: _Moves,
-    waiting: frozenset[Group],
-    moving: frozenset[Group],
-    plan: Callable[[frozenset[Group]], Awaitable[None]],
-) -> tuple[MoveVerdict, ...]:
-    """Begin as many moves as the in-flight limit allows. If none is planned, call `plan` first."""
+async def _begin(ctx: StepContext, work: _Moves, waiting: frozenset[Group], moving: frozenset[Group]) -> int:
+    """Begin as many moves as the in-flight limit allows, and return how many. If none is planned, plan first."""
     work.planned = [(move, size) for move, size in work.planned if move.group in waiting]
     if waiting and not work.planned and not moving and ctx.clock.elapsed_s() >= work.plan_at_s:
-        await plan(waiting)
+        await _plan(ctx, work, waiting)
     verdicts = await begin_moves(ctx, work.planned, work.sizes_bytes, moving)
-    work.begun |= {one.move.group: work.sizes_bytes.get(one.move.group, 0) for one in verdicts if one.allowed}
-    return verdicts
+    work.tries.update({one.move.group: 1 if one.allowed else _TRIES_MAX for one in verdicts})
+    begun = {one.move.group: work.sizes_bytes.get(one.move.group, 0) for one in verdicts if one.allowed}
+    work.begun |= begun
+    await ctx.adjust_rate(bool(moving or begun))
+    return len(begun)
 
 
-async def _plan_all(ctx: StepContext, work: _AllCopies, groups: frozenset[Group]) -> None:
-    begun_s = ctx.clock.elapsed_s()
+async def _plan(ctx: StepContext, work: _Moves, groups: frozenset[Group]) -> None:
+    begun_s, first = ctx.clock.elapsed_s(), frozenset[str]()
     seen = await ctx.engine.observe()
-    # An explicit move does not wait for a snapshot of the primary, but makes it fail. The allocation filter does wait.
-    # So if a snapshot runs, or nobody knows, primaries stay.
-    primaries = _primaries(seen, ctx.node.name) if seen.running_snapshots != 0 else frozenset()
-    groups = frozenset(group for group in groups if work.tries[group] < _TRIES_MAX)
-    work.snapshot = seen.running_snapshots is not None and bool(groups & primaries)
-    rule_input = RuleInput(seen=seen, cluster=ctx.cluster, image=ctx.image, strategy=ctx.strategy, node=ctx.node)
-    last = ctx.upgraded_batches[-1] if ctx.upgraded_batches else frozenset()
+    if work.everything:
+        # An explicit move does not wait for a snapshot of the primary, but makes it fail. The allocation filter does
+        # wait. So if a snapshot runs, or nobody knows, primaries stay.
+        primaries = _primaries(seen, ctx.node.name) if seen.running_snapshots != 0 else frozenset()
+        groups = frozenset(group for group in groups if work.tries[group] < _TRIES_MAX)
+        work.snapshot = seen.running_snapshots is not None and bool(groups & primaries)
+        groups -= primaries
+        first = ctx.upgraded_batches[-1] - ctx.away if ctx.upgraded_batches else first
     found = departures(
-        rule_input,
-        ctx.node.name,
-        groups - primaries,
-        first=last - ctx.away,
-        preferred=ctx.upgraded(seen),
-        closed=ctx.also_away,
+        ctx.rule_input(seen), ctx.node.name, groups, first=first, preferred=ctx.upgraded(seen), closed=ctx.also_away
     )
-    work.planned = list(zip(found.moves, found.sizes_bytes, strict=True))
+    work.planned, work.stuck = list(zip(found.moves, found.sizes_bytes, strict=True)), found.stuck
     work.sizes_bytes |= {move.group: size for move, size in work.planned}
     now_s = ctx.clock.elapsed_s()
-    work.plan_at_s = now_s + max(READING_REST * (now_s - begun_s), _SLOT_POLL_S)
+    work.plan_at_s = now_s + max(READING_REST * (now_s - begun_s), _SLOT_POLL_S if work.everything else 0)
 
 
-async def _plan_last(ctx: StepContext, work: _LastCopies, groups: frozenset[Group]) -> None:
-    begun_s = ctx.clock.elapsed_s()
-    seen = await ctx.engine.observe()
-    rule_input = RuleInput(seen=seen, cluster=ctx.cluster, image=ctx.image, strategy=ctx.strategy, node=ctx.node)
-    found = departures(rule_input, ctx.node.name, groups, preferred=ctx.upgraded(seen), closed=ctx.also_away)
-    work.planned = list(zip(found.moves, found.sizes_bytes, strict=True))
-    work.sizes_bytes = {move.group: size for move, size in work.planned}
-    work.stuck = found.stuck
-    now_s = ctx.clock.elapsed_s()
-    work.plan_at_s = now_s + READING_REST * (now_s - begun_s)
-
-
-def _stalled(work: _LastCopies, alone: frozenset[Group]) -> None:
-    remedy = work.stuck[0].remedy if work.stuck else "see GET _cluster/allocation/explain for them, or add replicas"
-    raise StepFailedError(
+def stalled(alone: frozenset[Group], stuck: tuple[Finding, ...]) -> StepFailedError:
+    remedy = stuck[0].remedy if stuck else "see GET _cluster/allocation/explain for them, or add replicas"
+    return StepFailedError(
         f"{len(alone)} shard copies cannot leave the node and have no started copy elsewhere",
-        evidence={"shards_left": _names(alone)},
-        findings=work.stuck,
+        evidence={"shards_left": shard_names(alone)[:_NAMED_MAX]},
+        findings=stuck,
         remedy=f"{remedy}; then retry: the data stays where it is meanwhile",
     )
 
@@ -217,7 +166,7 @@ def _moving(shards: tuple[ShardCopy, ...], node: str) -> frozenset[Group]:
     return frozenset(copy.group for copy in shards if copy.node == node and copy.state is CopyState.RELOCATING)
 
 
-async def _report_all(ctx: StepContext, work: _AllCopies, groups: frozenset[Group], moving: int) -> None:
+async def _report_all(ctx: StepContext, work: _Moves, groups: frozenset[Group], moving: int) -> None:
     left = len(groups)
     why = "; the others wait for a snapshot to end" if work.snapshot and not work.planned else ""
     await ctx.report(
@@ -229,7 +178,7 @@ async def _report_all(ctx: StepContext, work: _AllCopies, groups: frozenset[Grou
     )
 
 
-async def _report_last(ctx: StepContext, work: _LastCopies, alone: frozenset[Group], moving: int) -> None:
+async def _report_last(ctx: StepContext, work: _Moves, alone: frozenset[Group], moving: int) -> None:
     why = f"; {work.stuck[0].reason} ({work.stuck[0].evidence})" if work.stuck else ""
     await ctx.report(
         {
@@ -240,14 +189,10 @@ async def _report_last(ctx: StepContext, work: _LastCopies, alone: frozenset[Gro
     )
 
 
-def _last_copies_left(moved: int) -> Outcome:
+def last_copies_left(moved: int) -> Outcome:
     if not moved:
         return Outcome("Not needed: the node keeps its data path, and every shard has a started copy on another node.")
     return Outcome(
         f"{moved} shard copies that were started nowhere else left the node; the others stay with their disk.",
         {"copies_moved": moved},
     )
-
-
-def _names(groups: Iterable[Group]) -> list[str]:
-    return [f"{index}[{shard}]" for index, shard in sorted(groups)][:_NAMED_MAX]

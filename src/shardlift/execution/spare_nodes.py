@@ -24,11 +24,10 @@ from shardlift.execution.temporary_master import votes_with, votes_without
 from shardlift.execution.undo_log import VOTING, UndoLog
 from shardlift.model import EXCLUDE_ID, Health, InstanceType, Node
 from shardlift.planning.roles import holds_data
-from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.safety import last_copies, shard_names
 from shardlift.planning.spare_nodes import needs_master, spare_roles
 from shardlift.planning.temporary_master import temporary_master_roles
-from shardlift.store.codec import spare_from, spare_to_json
+from shardlift.store.codec import spare_from, to_json
 from shardlift.store.journal import Control
 
 _GONE_S = 60.0
@@ -187,9 +186,7 @@ async def known_spare(ctx: StepContext, name: str) -> Node | None:
 
 
 async def _new_spare(ctx: StepContext, name: str) -> Node:
-    rule_input = RuleInput(
-        seen=await ctx.engine.observe(), cluster=ctx.cluster, image=ctx.image, strategy=ctx.strategy, node=ctx.node
-    )
+    rule_input = ctx.rule_input(await ctx.engine.observe())
     ((address, http_port, transport_port),) = await ctx.owner.allocate(1, await ctx.undo_log.addresses())
     if ctx.plan.stands_in:
         kind, roles = InstanceType.MASTER, temporary_master_roles(ctx.node, rule_input.seen.node(ctx.node.name))
@@ -207,7 +204,7 @@ async def _new_spare(ctx: StepContext, name: str) -> Node:
         transport_port=transport_port,
         image_id=ctx.image.id,
     )
-    await ctx.undo_log.add_spare(name, spare_to_json(spare))
+    await ctx.undo_log.add_spare(name, to_json(spare))
     return spare
 
 

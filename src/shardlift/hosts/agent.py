@@ -65,7 +65,6 @@ class SpareSeen:
     names: tuple[str, ...]
     engines: tuple[str, ...]
     packages: tuple[tuple[str, str], ...]
-    memory_bytes: int
     free_bytes: int
     certified: tuple[tuple[str, tuple[str, ...]], ...]
 
@@ -132,7 +131,6 @@ class HostAgent(NodeAgent):
             pinned=answer.text("pinned"),
             source_problem="" if problem == "answers" else problem,
             offered=answer.texts("offered"),
-            obstacles=answer.texts("obstacle"),
             ahead_s=round(ahead_s),
         )
 
@@ -192,7 +190,6 @@ class HostAgent(NodeAgent):
             names=tuple(filter(None, answer.row("name", 2))),
             engines=tuple(row[-1] for row in answer.rows("engine")),
             packages=tuple((name, version) for name, version in answer.rows("package")),
-            memory_bytes=int(answer.text("memory") or 0),
             free_bytes=int(answer.text("free").partition(" ")[0] or 0),
             certified=tuple((file, _names(text)) for file, text in answer.rows("certified")),
         )

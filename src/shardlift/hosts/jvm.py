@@ -9,7 +9,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from importlib.util import find_spec
 from pathlib import Path
@@ -118,7 +118,10 @@ def choose(image: NeedsJava, found: Sequence[Jvm]) -> Jvm:
         and (image.java_module is None or image.java_module in jvm.modules)
     ]
     if not fitting:
-        raise DriverError(missing(image, found), remedy=_remedy(image, found))
+        listed = ", ".join(map(str, found)) or "none"
+        raise DriverError(
+            f"{image.reference} needs Java {_words(image)}; found: {listed}", remedy=_remedy(image, found)
+        )
     sources = list(dict.fromkeys(jvm.source for jvm in found))
     return min(fitting, key=lambda jvm: (sources.index(jvm.source), jvm.feature not in _LONG_TERM, -jvm.feature))
 
@@ -135,11 +138,6 @@ def java_for(image: NeedsJava, found: Sequence[Jvm]) -> str | None:
     except DriverError as error:
         return f"{error.message}; {error.remedy}"
     return None
-
-
-def missing(image: NeedsJava, found: Iterable[Jvm]) -> str:
-    listed = ", ".join(str(jvm) for jvm in found) or "none"
-    return f"{image.reference} needs Java {_words(image)}; found: {listed}"
 
 
 def reachable(jvm: Jvm, user: NodeUser, jvms_path: Path) -> Jvm:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import re
 import threading
 from collections import defaultdict
 from collections.abc import Callable, Collection
@@ -33,7 +32,7 @@ T = TypeVar("T")
 
 _STOP_TIMEOUT_S = 30
 _SETTINGS = {yml_name(kind): kind for kind in EngineKind}
-_DESCRIPTOR_LINE = re.compile(r"^(name|version)=(.*)$", re.MULTILINE)
+_DELETED_S = 1800
 
 
 class LocalDriver(AgentDriver, Owner):
@@ -47,7 +46,7 @@ class LocalDriver(AgentDriver, Owner):
         self._home = settings.home.absolute()
         self._nodes = settings.nodes_path.absolute()
         self._users = SystemUsers(settings.node_user, self._home / "users.lock")
-        self._turns: defaultdict[NodePaths, threading.Lock] = defaultdict(threading.Lock)
+        self._turns: defaultdict[Path, threading.Lock] = defaultdict(threading.Lock)
 
     # ---- the machine -------------------------------------------------------------------------------------------
 
@@ -73,7 +72,8 @@ class LocalDriver(AgentDriver, Owner):
     async def image_plugins(self, image: Image) -> tuple[PluginSeen, ...] | None:
         if not await self.image_ready(image):
             return None
-        return await in_thread(lambda: _plugins(self._store.unpacked(image.id).path))
+        engine = self._store.unpacked(image.id).path
+        return (await FolderAgent(ThisMachine()).ask("brought", str(engine.absolute()))).plugins()
 
     # ---- the life of a node --------------------------------------------------------------------------------------
 
@@ -93,14 +93,14 @@ class LocalDriver(AgentDriver, Owner):
                 user.own(fresh)
                 fresh.rename(paths.config)
             if _current(paths) is None:
-                _point(paths, engine.path)
+                paths.engine.symlink_to(engine.path.absolute())
                 paths.log("create", image=image.id)
 
         if await self.process(node) is None:  # or `cluster create` is repeated, and the folders keep their user
             await self._on(node, work)
 
     async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> ProcessSeen:
-        def command(paths: NodePaths) -> tuple[str, list[str]]:
+        def command(paths: NodePaths) -> list[str]:
             image, user = self._engine(paths), self._users.own(paths)
             program = image.path.absolute() / "bin" / str(image.engine)
             for path, what in ((program, "the engine"), (paths.config, "its configuration"), (paths.data, "its data")):
@@ -110,14 +110,15 @@ class LocalDriver(AgentDriver, Owner):
             arguments = render.bootstrap_arguments(image.engine, image.version, bootstrap)
             # `env` would take a path with = for a variable.
             run = ("/bin/sh", "-c", 'exec "$0" "$@"', str(program), *arguments)
-            return image.id, [*map("=".join, variables.items()), *run]
+            return [image.id, *map("=".join, variables.items()), *run]
 
         seen = await self.agent(node).process(self.unit(node))
         if seen.state is UnitState.STOPPING:  # only children of a killed engine are left
             await self.stop(node, timeout_s=_STOP_TIMEOUT_S)
         elif seen.living is not None:
             return seen.living
-        return await self.agent(node).start(self.unit(node), *await self._on(node, command))
+        seen = (await self.agent(node).ask("start", self.unit(node), *await self._on(node, command))).process()
+        return ProcessSeen(seen.pid, seen.started_at_s or 0)
 
     async def survey(self, node: Node, host: str) -> NewHost:
         raise DriverError(
@@ -136,7 +137,7 @@ class LocalDriver(AgentDriver, Owner):
             cluster = paths.root.parent
             if paths.root.exists():
                 guarded.remove(paths.root)
-            with self._turns[NodePaths(cluster)]:  # other threads delete the cluster's other nodes now
+            with self._turns[cluster]:  # other threads delete the cluster's other nodes now
                 if cluster.exists() and {*cluster.iterdir()} <= {paths.snapshots}:
                     guarded.remove(cluster)
             if os.geteuid() == 0 and not cluster.exists():
@@ -160,40 +161,16 @@ class LocalDriver(AgentDriver, Owner):
         return await self._on(node, _current)
 
     async def switch(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
-        def work(paths: NodePaths) -> bool:
-            user = self._users.of_node(paths)
-            engine = self._store.unpacked(image.id).path.absolute()
-            changed = fresh_data and _set_aside(paths, key, user)
-            if _current(paths) != image.id:
-                _point(paths, engine)
-                changed = True
-            if changed:
-                paths.log("switch", key=key, image=image.id, fresh_data=fresh_data)
-            return changed
-
-        await self._require_stopped(node, "Shardlift replaces its engine")
-        return await self._on(node, work)
+        engine = self._store.unpacked(image.id).path.absolute()
+        return await self._change("switch", key, node, str(engine), json.dumps(fresh_data))
 
     async def hand_over(self, source: Node, target: Node, *, key: str) -> bool:
-        giver = NodePaths.of(self._nodes, source)
-
-        def work(paths: NodePaths) -> bool:
-            with self._turns[giver]:
-                user = self._users.of_node(paths)
-                moved = _take_over(giver, paths, key)
-                giver.data.mkdir(mode=0o750, exist_ok=True)
-                user.own(giver.data)
-            if moved:
-                paths.log("hand over", key=key, source=source.name)
-            return moved
-
-        await self._require_stopped(target, f"it gets the data of {source.name}")
-        await self._require_stopped(source, f"{target.name} gets its data")
-        return await self._on(target, work)
+        return await self._change("take", key, target, self.unit(source))
 
     async def restore(self, node: Node, image: Image, *, key: str, zone: str | None = None) -> Restored:
         """Replace one file after the other. A file that fits does not change again, so a crash does no harm."""
-        await self._require_stopped(node, "Shardlift replaces its configuration")
+        if running := await self.process(node):
+            raise DriverError(f"{node.name} still runs as process {running.pid}", remedy="stop it, then retry")
         paths, agent, unit = NodePaths.of(self._nodes, node), self.agent(node), self.unit(node)
         report, done = paths.backups / path_part(key, "key") / "restored.json", {"image": image.id, "key": key}
         await self._on(node, partial(_take_up, key=key))
@@ -204,7 +181,8 @@ class LocalDriver(AgentDriver, Owner):
             told = {"translated": [*dict.fromkeys(read_json(report).get("translated", []) + notes)], "kept": kept}
             await in_thread(lambda: write_json(report, told), node.name)
             for name, content in (files | {MARKER: json.dumps(done).encode()}).items():
-                await (agent.remove(key, unit, name) if content is None else agent.write(key, unit, name, content))
+                file = key, unit, name
+                await (agent.ask("remove", *file) if content is None else agent.write(*file, content))
             await in_thread(lambda: paths.log("restore", **done), node.name)
         told = read_json(report)
         return Restored(already, tuple(told.get("translated", ())), tuple(told.get("kept", ())))
@@ -244,15 +222,8 @@ class LocalDriver(AgentDriver, Owner):
         return files, notes, sorted(kept - {target})
 
     async def discard(self, node: Node, *, key: str) -> None:
-        def work(paths: NodePaths) -> None:
-            kept = [one for one in (paths.aside(key), paths.aside(key, again=True)) if one.exists()]
-            for one in kept:
-                guarded.remove(one)
-            if kept:
-                paths.log("discard", key=key)
-
         await super().discard(node, key=key)
-        await self._on(node, work)
+        await self._change("discard", key, node)
 
     # ---- helpers -----------------------------------------------------------------------------------------------------
 
@@ -270,7 +241,7 @@ class LocalDriver(AgentDriver, Owner):
         paths = NodePaths.of(self._nodes, node)
 
         def alone() -> T:
-            with self._turns[paths]:
+            with self._turns[paths.root]:
                 return work(paths)
 
         return await in_thread(alone, node.name)
@@ -288,12 +259,10 @@ class LocalDriver(AgentDriver, Owner):
             )
         return self._store.unpacked(image_id)
 
-    async def _require_stopped(self, node: Node, what: str) -> None:
-        running = await self.process(node)
-        if running is not None:
-            raise DriverError(
-                f"{node.name} still runs as process {running.pid}", remedy=f"stop it before {what}, then retry"
-            )
+    async def _change(self, verb: str, key: str, node: Node, *words: str) -> bool:
+        """Run a verb of the agent, and return whether it had something to do."""
+        answer = await self.agent(node).ask(verb, path_part(key, "key"), self.unit(node), *words, timeout_s=_DELETED_S)
+        return bool(answer.text("changed"))
 
 
 def _take_up(paths: NodePaths, key: str) -> None:
@@ -320,55 +289,3 @@ def _current(paths: NodePaths) -> str | None:
         return paths.engine.readlink().name
     except FileNotFoundError:
         return None
-
-
-def _point(paths: NodePaths, engine: Path) -> None:
-    """Replace the link to the engine by one rename, so that there always is a complete one."""
-    fresh = paths.root / "engine.tmp"
-    fresh.unlink(missing_ok=True)
-    fresh.symlink_to(engine.absolute())
-    fresh.replace(paths.engine)
-
-
-def _set_aside(paths: NodePaths, key: str, user: NodeUser) -> bool:
-    """Move the data away and create an empty folder, once per key. The state file records that both are done."""
-    state = read_json(paths.state)
-    if state.get("fresh_data_for") == key:
-        return False
-    aside = paths.aside(key)
-    if not aside.exists() and paths.data.exists():  # a node that lost its disk has no data
-        paths.data.rename(aside)
-    paths.data.mkdir(mode=0o750, exist_ok=True)
-    user.own(paths.data)
-    write_json(paths.state, state | {"fresh_data_for": key})
-    return True
-
-
-def _take_over(giver: NodePaths, paths: NodePaths, key: str) -> bool:
-    """Replace the node's empty data folder by the giver's data, once per key.
-
-    The state file records when this is done. After a crash before that, the giver has no data folder any more.
-    """
-    state = read_json(paths.state)
-    if state.get("data_taken_for") == key:
-        return False
-    if giver.data.exists():
-        if paths.data.exists() and state.get("fresh_data_for") == key and any(paths.data.iterdir()):
-            paths.data.rename(paths.aside(key, again=True))  # someone has started the node since
-        elif paths.data.exists():
-            paths.data.rmdir()  # refuses unless it is empty
-        giver.data.rename(paths.data)
-    elif not paths.data.exists():
-        raise DriverError(
-            f"the node {giver.root.name} has no data at {giver.data}", remedy="put the data back there, then retry"
-        )
-    write_json(paths.state, state | {"data_taken_for": key})
-    return True
-
-
-def _plugins(engine: Path) -> tuple[PluginSeen, ...]:
-    found = []
-    for descriptor in (engine / "plugins").glob("*/plugin-descriptor.properties"):
-        facts = dict(_DESCRIPTOR_LINE.findall(descriptor.read_text("utf-8")))
-        found.append(PluginSeen(facts.get("name", descriptor.parent.name), facts.get("version", "")))
-    return tuple(sorted(found, key=lambda plugin: plugin.name))

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
 
 from shardlift.hosts.agent import EngineFound, HostAgent
 from shardlift.hosts.command_log import CommandLog
 from shardlift.hosts.ssh import SshHosts
+from shardlift.hosts.units import on_each
 from shardlift.model import SshLogin
 from shardlift.settings import Settings
-
-_HOSTS_AT_ONCE = 20
 
 
 class ReachedHosts:
@@ -29,13 +27,8 @@ class ReachedHosts:
 
     async def find_engines(self, nodes: Mapping[str, tuple[str, int]]) -> Mapping[str, EngineFound]:
         """Return how each node is installed, by its name. `nodes`: the address and the process id that each reports."""
-        free = asyncio.Semaphore(_HOSTS_AT_ONCE)
-
-        async def find(address: str, pid: int) -> EngineFound:
-            async with free:
-                return await self.agent(address).find(pid)
-
-        return dict(zip(nodes, await asyncio.gather(*(find(*node) for node in nodes.values())), strict=True))
+        found = await on_each(nodes.values(), lambda node: self.agent(node[0]).find(node[1]))
+        return dict(zip(nodes, found, strict=True))
 
     async def close(self) -> None:
         await self._connections.close()

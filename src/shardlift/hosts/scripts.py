@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from shardlift.errors import DriverError, UsageError
 from shardlift.hosts.node_agent import NodeAgent
 from shardlift.hosts.protocol import Completed
-from shardlift.program import Ended, one_line
+from shardlift.program import Ended, one_line, said
 from shardlift.reading import content_of, text_of
 
 _LOOK_S = 0.5
@@ -75,7 +75,7 @@ async def run_script(
         if state == "gone":
             await forget_script(agent, key)
             raise DriverError(
-                f"something has ended the script on {name}, perhaps a reboot{_said(output)}",
+                f"something has ended the script on {name}, perhaps a reboot{said(output)}",
                 remedy="see what it has done there, then retry: Shardlift runs it again",
             )
         code, took_s = map(int, state.split())
@@ -100,7 +100,3 @@ def _checked(ended: Completed, name: str) -> str:
             remedy="give the user that logs in a home folder with free space, then retry",
         )
     return ended.stdout.decode("utf-8", "replace")
-
-
-def _said(output: str) -> str:
-    return f"; its last output was: {one_line(output)[-300:]}" if output.strip() else ""

@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from shardlift.errors import DriverError
 from shardlift.hosts.node_agent import Answer, NodeAgent, joined
-from shardlift.hosts.protocol import Completed, ProcessSeen
+from shardlift.hosts.protocol import Completed
 
 T = TypeVar("T")
 
@@ -65,14 +65,9 @@ class ThisMachine:
 class FolderAgent(NodeAgent):
     """`shell/folder.sh`. The unit of a node is the path of its folder."""
 
-    async def start(self, unit: str, image_id: str, command: Sequence[str]) -> ProcessSeen:
-        """Start the engine unless it runs. `command`: its whole environment as NAME=VALUE, and then its program."""
-        seen = Answer(await self._call("start", unit, image_id, *command)).process().living
-        assert seen is not None, "the agent answers with a process, or fails"
-        return seen
-
-    async def remove(self, key: str, unit: str, name: str) -> None:
-        await self._call("remove", key, unit, name)
+    async def ask(self, *words: str, timeout_s: float = 60) -> Answer:
+        """Run one of the verbs that only such nodes have."""
+        return Answer(await self._call(*words, timeout_s=timeout_s))
 
     async def _run(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> Completed:
         # The engine's user can read the environment of what runs in its name, and ours may have secrets.

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -20,19 +20,14 @@ from shardlift.hosts.change import Change
 from shardlift.hosts.jvm_options import LOGGING, OPTIONS, with_defaults
 from shardlift.hosts.moved_settings import without_bootstrap
 from shardlift.hosts.node_agent import UnitState, now_s
-from shardlift.hosts.protocol import (
-    CannotRevertError,
-    HostUnreachableError,
-    ProcessSeen,
-    Restored,
-    Revertible,
-)
+from shardlift.hosts.protocol import CannotRevertError, HostUnreachableError, ProcessSeen, Restored, Revertible
 from shardlift.hosts.translate import Release, translate_settings
 from shardlift.images.archive import digest
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind, HostReport, Image, Node, Rehearsal, Version
 
+P = TypeVar("P")
 T = TypeVar("T")
 
 _HOSTS_AT_ONCE = 20
@@ -71,19 +66,17 @@ class Units(AgentDriver, Revertible):
 
     async def inspect(self, nodes: Collection[Node], rehearse: Image | None = None) -> Mapping[str, HostReport]:
         """Inspect all hosts at once. Nodes that share a host have their rehearsals in turn."""
-        free, turns = asyncio.Semaphore(_HOSTS_AT_ONCE), defaultdict[str, asyncio.Lock](asyncio.Lock)
+        turns = defaultdict[str, asyncio.Lock](asyncio.Lock)
 
         async def on(node: Node) -> HostReport:
-            async with free:
-                seen = await self.agent_of(node.address).inspect(self.unit(node))
-                report = replace(seen, sendable=self._images.extras.all(str(self.release(node).engine)))
-                if rehearse is None or report.installed.version == str(rehearse.version):
-                    return report
-                async with turns[node.address]:
-                    return replace(report, rehearsal=await self._rehearse(node, report, rehearse))
+            seen = await self.agent_of(node.address).inspect(self.unit(node))
+            report = replace(seen, sendable=self._images.extras.all(str(self.release(node).engine)))
+            if rehearse is None or report.installed.version == str(rehearse.version):
+                return report
+            async with turns[node.address]:
+                return replace(report, rehearsal=await self._rehearse(node, report, rehearse))
 
-        names = [node.name for node in nodes]
-        return dict(zip(names, await asyncio.gather(*map(on, nodes)), strict=True))
+        return {node.name: report for node, report in zip(nodes, await on_each(nodes, on), strict=True)}
 
     async def _rehearse(self, node: Node, report: HostReport, image: Image) -> Rehearsal:
         """Start a copy of the node with the image and with the files that Shardlift would give it."""
@@ -166,7 +159,7 @@ class Units(AgentDriver, Revertible):
                 if path is not None:
                     await self._send(node, (package, version, name), path)
 
-        await self._on_each(bring)
+        await on_each(self._hosts.values(), bring)
 
     async def stage(self, node: Node, kind: str, package: str, version: str) -> None:
         """Let the host download the package. If it cannot, send the one that people have given to Shardlift."""
@@ -198,7 +191,7 @@ class Units(AgentDriver, Revertible):
             staged = await self.agent(node).staged(str(image.engine), str(image.version))
             return self._has(node, image) or bool(staged & _RELEASES)
 
-        return all(await self._on_each(ready) if node is None else [await ready(node)])
+        return all(await on_each(self._hosts.values(), ready) if node is None else [await ready(node)])
 
     async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> ProcessSeen:
         unit = self.unit(node)
@@ -335,7 +328,7 @@ class Units(AgentDriver, Revertible):
         await self.agent(node).discard(key, self.unit(node))
 
     async def tidy(self, *, key: str, hosts: Collection[str] = ()) -> None:
-        await self._on_each(lambda node: self.agent(node).tidy(key))
+        await on_each(self._hosts.values(), lambda node: self.agent(node).tidy(key))
         for address in {*hosts} - {*self._hosts}:
             with suppress(HostUnreachableError):  # it may be gone for ever; until it is tidy, no engine starts there
                 await self.agent_of(address).tidy(key)
@@ -354,15 +347,16 @@ class Units(AgentDriver, Revertible):
             )
         return self._units[node.name]
 
-    async def _on_each(self, work: Callable[[Node], Awaitable[T]]) -> list[T]:
-        """Do the work for one node of each host, on some hosts at the same time."""
-        free = asyncio.Semaphore(_HOSTS_AT_ONCE)
 
-        async def on(node: Node) -> T:
-            async with free:
-                return await work(node)
+async def on_each(parts: Iterable[P], work: Callable[[P], Awaitable[T]]) -> list[T]:
+    """Do the work on some hosts at the same time."""
+    free = asyncio.Semaphore(_HOSTS_AT_ONCE)
 
-        return await asyncio.gather(*map(on, self._hosts.values()))
+    async def on(part: P) -> T:
+        async with free:
+            return await work(part)
+
+    return await asyncio.gather(*map(on, parts))
 
 
 def _release(image: Image) -> Release:

@@ -22,14 +22,11 @@ class UnreachedHosts(Hosts):
 
     async def process(self, node: Node) -> ProcessSeen | None:
         """Return a process while the node is in the cluster or answers. Raises EngineError if the cluster is silent."""
-        engine = self._open_engine()
-        try:
+        async with self._open_engine() as engine:
             seen = next((member for member in await engine.nodes() if member.name == node.name), None)
             if seen is not None:
                 return ProcessSeen(0, (seen.started_at_ms or 0) / 1000)
             return ProcessSeen(0, 0) if await engine.answers(node.name) else None
-        finally:
-            await engine.close()
 
     async def prepare(self, image: Image) -> None:
         """Nothing: the person or the program that works on the hosts gets the release, too."""

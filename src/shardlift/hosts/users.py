@@ -11,7 +11,6 @@ import pwd
 import shutil
 import stat
 import subprocess
-from collections.abc import Iterable
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -78,15 +77,10 @@ OTHERS = NodeUser("others", -1, -1, (), drops=False)
 """A user without any special rights, such as the new user of a cluster."""
 
 
-def ourselves() -> NodeUser:
-    uid = os.geteuid()
-    return NodeUser(_name(uid) or str(uid), uid, os.getegid(), (*os.getgroups(), os.getegid()), drops=False)
-
-
 def node_user(name: str) -> NodeUser:
     """Return the named user if we are root, else our own. Raises UsageError if engines cannot run as the named user."""
-    if os.geteuid() != 0:
-        return ourselves()
+    if uid := os.geteuid():
+        return NodeUser(_name(uid) or str(uid), uid, os.getegid(), (*os.getgroups(), os.getegid()), drops=False)
     found = find_user(name)
     if found is None or found.uid == 0:
         raise UsageError(
@@ -108,20 +102,10 @@ def find_user(name: str) -> NodeUser | None:
     return NodeUser(name, entry.pw_uid, entry.pw_gid, tuple(sorted(groups)), drops=True)
 
 
-def owners(folders: Iterable[Path]) -> tuple[NodeUser, ...]:
-    """Return the users that own these folders of a node, and so the users that its engine can run as. Never root.
-
-    While a node gets a new user, it has two. If we are not root, it is always our own.
-    """
-    if os.geteuid() != 0:
-        return (ourselves(),)
-    found: dict[int, NodeUser] = {}
-    for status in (folder.stat() for folder in folders if folder.exists()):
-        if status.st_uid != 0 and status.st_uid not in found:
-            named = find_user(_name(status.st_uid) or "")
-            gid = status.st_gid
-            found[status.st_uid] = named or NodeUser(str(status.st_uid), status.st_uid, gid, (gid,), drops=True)
-    return tuple(found.values())
+def owner(folder: Path) -> NodeUser | None:
+    """Return the user that the engine with this folder has run as. Never root."""
+    uid = folder.stat().st_uid if folder.exists() else 0
+    return node_user(_name(uid) or str(uid)) if uid else None
 
 
 def _name(uid: int) -> str | None:
@@ -165,10 +149,10 @@ class SystemUsers:
         try:
             return self.of_cluster(paths.root.parent.name)
         except DriverError:
-            former = owners(paths.engine_owned)
-            if not former:
+            former = owner(paths.data)
+            if former is None:
                 raise
-            return former[0]
+            return former
 
     def own(self, paths: NodePaths) -> NodeUser:
         """Make the node's user the owner of a stopped node's folders, and lock out the users of other clusters."""

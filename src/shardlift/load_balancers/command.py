@@ -10,7 +10,7 @@ from contextlib import suppress
 from shardlift.errors import HookError
 from shardlift.load_balancers.protocol import OrderedOnly
 from shardlift.model import Node, TrafficAction, filled, values_of
-from shardlift.program import USUAL_UMASK, one_line, visible_environment
+from shardlift.program import USUAL_UMASK, said, visible_environment
 
 _KEPT_BYTES = 2000
 _CHUNK_BYTES = 16_384
@@ -52,17 +52,20 @@ class CommandHook(OrderedOnly):
         try:
             async with asyncio.timeout(self._timeout_s):
                 await _read(process, tail)
-                code = await process.wait()
+                code: int | None = await process.wait()
         except TimeoutError:
-            raise HookError(
-                f"the traffic hook {argv[0]} did not {action} {node.name} within {self._timeout_s:g} s{_output(tail)}",
-                remedy="find out why it hangs, or give it more time with --timeout, then retry",
-            ) from None
+            code = None
         finally:
             await _ended(process)
+        output = said(tail.decode("utf-8", "replace"))
+        if code is None:
+            raise HookError(
+                f"the traffic hook {argv[0]} did not {action} {node.name} within {self._timeout_s:g} s{output}",
+                remedy="find out why it hangs, or give it more time with --timeout, then retry",
+            )
         if code:
             raise HookError(
-                f"the traffic hook {argv[0]} did not {action} {node.name} and ended with code {code}{_output(tail)}",
+                f"the traffic hook {argv[0]} did not {action} {node.name} and ended with code {code}{output}",
                 remedy="run it by hand with the same arguments, fix it, then retry",
             )
         return f"{argv[0]} ended with code 0"
@@ -85,8 +88,3 @@ async def _ended(process: asyncio.subprocess.Process) -> None:
     with suppress(ProcessLookupError, PermissionError):
         os.killpg(process.pid, signal.SIGKILL)
     await asyncio.shield(process.wait())
-
-
-def _output(tail: bytearray) -> str:
-    text = one_line(tail.decode("utf-8", "replace"))[-300:]
-    return f"; its last output was: {text}" if text else ""

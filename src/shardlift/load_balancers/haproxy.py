@@ -52,11 +52,6 @@ class Haproxy:
         self._backends = backends
         self._timeout_s = timeout_s
 
-    async def servers(self) -> tuple[Server, ...]:
-        """Return all servers of the backends."""
-        async with self._bounded():
-            return await self._servers()
-
     async def pools(self, node: Node) -> tuple[str, ...] | None:
         async with self._bounded():
             return tuple(server.backend for server in self._of(node, await self._servers()) if not server.forced)

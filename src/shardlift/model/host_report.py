@@ -44,8 +44,7 @@ class HostReport:
     and addresses in each of them. `free`: by mount point.
     `interferes`: units and cron files that could change the host meanwhile. `keystore`: none, plain, password, unknown.
     `pinned`: apt's pin. `source_problem`: empty if each package source answers. `offered`: the versions of those that
-    answer, oldest first. `obstacles`: why Shardlift cannot replace the engine of an archive.
-    `ahead_s`: how far the clock of the host is ahead of Shardlift's.
+    answer, oldest first. `ahead_s`: how far the clock of the host is ahead of Shardlift's.
     `sendable`: versions with the file that Shardlift can send for them: deb, rpm, tar or the name of a plugin.
     `rehearsal`: None if nobody asked for one.
     """
@@ -70,7 +69,6 @@ class HostReport:
     pinned: str
     source_problem: str
     offered: tuple[str, ...]
-    obstacles: tuple[str, ...] = ()
     ahead_s: int = 0
     sendable: tuple[tuple[str, str], ...] = ()
     rehearsal: Rehearsal | None = None

@@ -183,8 +183,3 @@ class Plan:
         """Whether the engine has copies to move once all nodes are done. With spares alone it has none: the last node
         has the share of the first."""
         return self.aware or any(node.drained and node.spare is None for node in self.nodes)
-
-    @property
-    def temporary_master(self) -> NodePlan | None:
-        """The first of the masters that an extra one joins for; None where none does."""
-        return next((node for node in self.nodes if node.stands_in), None)

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING
 
 from shardlift.clock import Clock
 from shardlift.engine.protocol import Engine
@@ -14,18 +12,12 @@ from shardlift.home import home_id
 from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.protocol import Hosts, Owner
 from shardlift.images.catalogue import Catalogue
-from shardlift.load_balancers.protocol import LoadBalancer
-from shardlift.model import Cluster, Image, Simulation, TrafficHook
+from shardlift.model import Cluster, Image, Simulation
 from shardlift.service.opening import open_service
 from shardlift.service.service import Service
 from shardlift.settings import Settings
 from shardlift.simulator.clusters import SimulatedClusters
 from shardlift.simulator.clusters_backend import ClustersBackend
-from shardlift.store.encryption import Encryption
-
-if TYPE_CHECKING:
-    from shardlift.server.adopted_backend import AdoptedBackend
-    from shardlift.server.local_backend import LocalBackend
 
 
 class Backends(Backend):
@@ -34,11 +26,9 @@ class Backends(Backend):
     def __init__(self, settings: Settings, simulated: SimulatedClusters) -> None:
         self.simulated = simulated
         self._given = settings
-        self._catalogue = Catalogue(settings.images_path)
-        self._sim = ClustersBackend(simulated, self._catalogue)
-        self._real: LocalBackend | None = None
-        self._adopted: AdoptedBackend | None = None
-        self._encryption = Encryption(settings.master_key_path)
+        self.catalogue: Catalogue = Catalogue(settings.images_path)
+        self._sim = ClustersBackend(simulated, self.catalogue)
+        self._real: Backend | None = None
 
     def engine(self, cluster: Cluster) -> Engine:
         return self._of_cluster(cluster).engine(cluster)
@@ -49,12 +39,6 @@ class Backends(Backend):
     def hosts(self, cluster: Cluster) -> Hosts:
         return self._of_cluster(cluster).hosts(cluster)
 
-    def images(self) -> tuple[Image, ...]:
-        return self._catalogue.all()
-
-    def image(self, ref: str) -> Image:
-        return self._catalogue.find(ref)
-
     def target(self, cluster: Cluster, ref: str) -> Image:
         return self._of_cluster(cluster).target(cluster, ref)
 
@@ -63,9 +47,6 @@ class Backends(Backend):
 
     def clock(self, cluster: Cluster, real: Clock) -> Clock:
         return self._of_cluster(cluster).clock(cluster, real)
-
-    def load_balancer(self, cluster: Cluster, hook: TrafficHook, settings: Settings) -> LoadBalancer:
-        return self._of_cluster(cluster).load_balancer(cluster, hook, settings)
 
     def on_step_event(self, cluster: Cluster, what: str, node: str, order: int) -> None:
         self._of_cluster(cluster).on_step_event(cluster, what, node, order)
@@ -82,37 +63,17 @@ class Backends(Backend):
     def _of(self, driver: str) -> Backend:
         if not kind_of(driver).real:
             return self._sim
-        if not kind_of(driver).owned:
-            return self._of_adopted()
-        if self._real is None:
-            # Imported here because the REST client is slow to load, and simulated clusters do not need it.
-            from shardlift.hosts.local import LocalDriver  # noqa: PLC0415
-            from shardlift.images.store import ImageStore  # noqa: PLC0415
-            from shardlift.server.local_backend import LocalBackend  # noqa: PLC0415
+        from shardlift.server.real_backend import RealBackend  # noqa: PLC0415  (slow to import)
 
-            nodes = LocalDriver(self._given, ImageStore(self._given.images_path))
-            self._real = LocalBackend(self._catalogue, nodes)
+        self._real = self._real or RealBackend(self.catalogue, self._given)
         return self._real
-
-    def _of_adopted(self) -> AdoptedBackend:
-        if self._adopted is None:  # imported here for the same reason as above
-            from shardlift.server.adopted_backend import AdoptedBackend  # noqa: PLC0415
-
-            self._adopted = AdoptedBackend(self._catalogue, self._encryption, self._given)
-        return self._adopted
 
     def relocated(self, cluster: Cluster, name: str, address: str, host: str) -> Cluster:
         return self._of_cluster(cluster).relocated(cluster, name, address, host)
 
-    def spare_hosts(self, cluster: Cluster) -> Mapping[str, str]:
-        return self._of_cluster(cluster).spare_hosts(cluster)
-
-    def with_spare_hosts(self, cluster: Cluster, hosts: Mapping[str, str]) -> str:
-        return self._of_cluster(cluster).with_spare_hosts(cluster, hosts)
-
     async def close(self) -> None:
-        if self._adopted is not None:
-            await self._adopted.close()
+        if self._real is not None:
+            await self._real.close()
 
 
 def open_backend(settings: Settings, *, in_memory: bool = False) -> Backends:

@@ -11,14 +11,11 @@ from typing import Any
 import structlog
 
 # The work on real clusters needs these. They are slow to import, and nobody renews leases meanwhile: not during work.
-import shardlift.hosts.local
 import shardlift.hosts.ssh_connection
-import shardlift.server.adopted_backend
-import shardlift.server.local_backend  # noqa: F401
+import shardlift.server.real_backend  # noqa: F401
 from shardlift import __version__
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.execution.executor import Event
-from shardlift.execution.runner import Runner
 from shardlift.home import prepare_home
 from shardlift.server import http_server
 from shardlift.server.audit_export import AuditExport
@@ -35,14 +32,7 @@ _Work = Callable[[], Coroutine[Any, Any, None]]
 @asynccontextmanager
 async def working(service: Service, observer: Callable[[Event], None] = lambda _event: None) -> AsyncIterator[None]:
     """Run tasks, and do what is due without one, while the body runs. Unfinished tasks continue at the next start."""
-    runner = Runner(
-        service.store,
-        service.leases,
-        backend=service.backend,
-        settings=service.settings,
-        clock=service.clock,
-        observer=observer,
-    )
+    runner = service.runner(observer=observer)
     notices, exported = Notices(service), AuditExport(service)
     await exported.begin()
     works = {

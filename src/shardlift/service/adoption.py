@@ -12,26 +12,13 @@ from shardlift.clock import Clock
 from shardlift.errors import BusyError, EngineError, NotFoundError, UsageError
 from shardlift.execution.backend import Backend
 from shardlift.hosts.kinds import kind_of
-from shardlift.model import (
-    ADOPTED,
-    SSH,
-    Access,
-    Cluster,
-    ClusterStatus,
-    Node,
-    NodeSeen,
-    SshLogin,
-    Strategy,
-    Task,
-    TaskStatus,
-)
+from shardlift.model import ADOPTED, SSH, Access, Cluster, Node, NodeSeen, SshLogin, Task, TaskStatus
 from shardlift.planning.allocation.limits import zone_attribute
 from shardlift.service.clusters import check_own_name
-from shardlift.service.existing import instance_type_of
+from shardlift.service.existing import cluster_of
 from shardlift.settings import Settings
-from shardlift.store.codec import from_json, to_json
 from shardlift.store.encryption import Encryption, key_ids
-from shardlift.store.hooks import access_row
+from shardlift.store.hooks import access_of, seal_access
 from shardlift.store.journal import Journal
 from shardlift.store.leases import Lease
 from shardlift.store.store import Store
@@ -82,12 +69,10 @@ class Adoption:
         before = await self._known(project_id, name)
         access = await asyncio.to_thread(with_pinned, access)
         engine, _ = await enter(access)
-        try:
+        async with engine:
             access = replace(access, cluster_uuid=await engine.cluster_uuid())
             members, places = await engine.nodes(), await engine.places()
             attribute = zone_attribute(await engine.settings(defaults=True))
-        finally:
-            await engine.close()
         scheme = "https" if access.urls[0].startswith("https:") else "http"
         urls = {member.name: f"{scheme}://{places[member.name][0]}" for member in members}
         answering = await reachable(access, urls)
@@ -99,14 +84,15 @@ class Adoption:
             found = await self._find_engines(known.ssh, urls, pids)
             kinds = {node: engine.kind for node, engine in found.items()}
             known = replace(known, ssh=replace(known.ssh, units={node: one.unit for node, one in found.items()}))
-        cluster = self._cluster(project_id, name, members, urls, before, attribute=attribute)
+        cluster = cluster_of(name, members, attribute, self._clock.now(), self._image_id)
+        cluster = _with_ids(replace(cluster, project_id=project_id, site=self._settings.site), urls, before)
         if before is not None:
             cluster, known = await self._with_unfinished(cluster, known, before)
         async with self._store.database.read() as connection:
             self._encryption.prepare(await connection.run_sync(key_ids))
         cluster = replace(
             cluster,
-            access=self._encryption.encrypt(to_json(known), access_row(cluster.id)),
+            access=seal_access(self._encryption, cluster, known),
             driver=ADOPTED if known.ssh is None else SSH,
         )
         if before is None:
@@ -126,13 +112,11 @@ class Adoption:
         """
         if kind_of(cluster.driver).owned or cluster.busy_with is not None:
             return cluster
-        engine = self._backend.engine(cluster)
         try:
-            members = {member.name: member for member in await engine.nodes()}
+            async with self._backend.engine(cluster) as engine:
+                members = {member.name: member for member in await engine.nodes()}
         except EngineError:  # the check says so
             return cluster
-        finally:
-            await engine.close()
         nodes = tuple(self._running(cluster, node, members.get(node.name)) for node in cluster.nodes)
         if nodes == cluster.nodes:
             return cluster
@@ -165,7 +149,7 @@ class Adoption:
         missing = [node for node in before.nodes if node.name in planned - present]
         down = tuple(node for node in missing if (node.address, node.http_port) not in taken)
         if down and access.ssh is not None and before.access is not None:
-            old = from_json(Access, self._encryption.open(before.access, access_row(before.id))).ssh
+            old = access_of(self._encryption, before).ssh
             units = {} if old is None else {node.name: old.units[node.name] for node in down if node.name in old.units}
             access = replace(access, ssh=replace(access.ssh, units={**units, **access.ssh.units}))
         return replace(cluster, nodes=(*cluster.nodes, *down)), access
@@ -220,56 +204,6 @@ class Adoption:
             )
         return known
 
-    def _cluster(
-        self,
-        project_id: str,
-        name: str,
-        members: tuple[NodeSeen, ...],
-        urls: Mapping[str, str],
-        before: Cluster | None,
-        *,
-        attribute: str,
-    ) -> Cluster:
-        oldest = min(members, key=lambda member: member.release)
-        now = self._clock.now()
-        cluster_id = str(uuid.uuid4()) if before is None else before.id
-        ids = {} if before is None else {node.name: node.id for node in before.nodes}
-        return Cluster(
-            id=cluster_id,
-            project_id=project_id,
-            name=name,
-            engine=oldest.engine,
-            version=oldest.version,
-            image_id=self._image_id(oldest),
-            driver=ADOPTED,
-            strategy=Strategy.AUTO,
-            status=ClusterStatus.AVAILABLE,
-            created_at=now if before is None else before.created_at,
-            updated_at=now,
-            heap_mib=0,
-            nodes=tuple(
-                self._node(member, cluster_id, urls[member.name], ids.get(member.name) or str(uuid.uuid4()), attribute)
-                for member in members
-            ),
-            site=self._settings.site,
-        )
-
-    def _node(self, member: NodeSeen, cluster_id: str, url: str, node_id: str, attribute: str) -> Node:
-        address, port = _address(url)
-        return Node(
-            id=node_id,
-            cluster_id=cluster_id,
-            name=member.name,
-            instance_type=instance_type_of(member),
-            roles=tuple(sorted(member.roles)),
-            zone=member.attributes.get(attribute, ""),
-            address=address,
-            http_port=port,
-            transport_port=int(member.address.rpartition(":")[2]),
-            image_id=self._image_id(member),
-            rest_url=url,
-        )
-
     def _image_id(self, member: NodeSeen) -> str:
         """Return the image of this release. The catalogue need not know what runs today."""
         reference = f"{member.engine}:{member.version}"
@@ -277,6 +211,17 @@ class Adoption:
             return self._backend.image(reference).id
         except NotFoundError:
             return reference
+
+
+def _with_ids(cluster: Cluster, urls: Mapping[str, str], before: Cluster | None) -> Cluster:
+    """Return the cluster with the ids that it had before, or with new ones, and with the URL of each node."""
+    known = before or replace(cluster, id=str(uuid.uuid4()), nodes=())
+    ids, nodes = {node.name: node.id for node in known.nodes}, []
+    for node in cluster.nodes:
+        url, node_id = urls[node.name], ids.get(node.name) or str(uuid.uuid4())
+        address, port = _address(url)
+        nodes.append(replace(node, id=node_id, cluster_id=known.id, address=address, http_port=port, rest_url=url))
+    return replace(cluster, id=known.id, created_at=known.created_at, nodes=tuple(nodes))
 
 
 def _may_be_retried(task: Task) -> bool:

@@ -32,8 +32,7 @@ async def look(
     backend: Backend, clock: Clock, cluster: Cluster, image: Image, intent: Intent
 ) -> tuple[CheckReport, RuleInput]:
     """Return what `check_intent` returns, and the rule input."""
-    engine = backend.engine(cluster)
-    try:
+    async with backend.engine(cluster) as engine:
         upgrades = intent.kind is TaskKind.UPGRADING
         seen = await _seen(engine, cluster, backend.clock(cluster, clock), readiness=upgrades)
         rule_input = await _rule_input(seen, backend, cluster, image, intent)
@@ -44,8 +43,6 @@ async def look(
             findings += await _refused_moves(engine, rule_input, forecast)
             if any(finding.severity is Severity.BLOCK for finding in findings):
                 plan = None
-    finally:
-        await engine.close()
     diffs = {name: host.rehearsal.diffs for name, host in rule_input.hosts.items() if host.rehearsal is not None}
     for name, host in rule_input.new_hosts.items():
         if not intent.policy.operated:

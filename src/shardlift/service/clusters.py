@@ -12,15 +12,7 @@ import structlog
 
 from shardlift.clock import Clock
 from shardlift.engine.protocol import Engine
-from shardlift.errors import (
-    BusyError,
-    DriverError,
-    EngineError,
-    FencedError,
-    NotFoundError,
-    ShardliftError,
-    UsageError,
-)
+from shardlift.errors import BusyError, DriverError, EngineError, FencedError, NotFoundError, ShardliftError, UsageError
 from shardlift.execution.backend import Backend
 from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.protocol import Owner, able
@@ -76,7 +68,9 @@ def validate(request: CreateCluster) -> None:
     check_name(request.name)
     total = sum(group.count for group in request.groups)
     kind = kind_of(request.driver)
-    most = kind.nodes_max
+    if not (most := kind.nodes_max):
+        remedy = "create it yourself, then run `shardlift cluster adopt NAME URL`"
+        raise UsageError("Shardlift cannot create such a cluster", field="driver", value=request.driver, remedy=remedy)
     if total < 1 or total > most or any(group.count < 1 for group in request.groups):
         raise UsageError(f"a cluster has 1 to {most} nodes", field="nodes", value=total, remedy="change the number")
     kinds = {group.instance_type for group in request.groups}
@@ -136,8 +130,8 @@ class ClusterMaker:
         A new cluster that fails is removed. If an earlier call for the same name was killed, this one continues it.
         Then a failure removes nothing, because clients may have used the nodes since.
         """
-        driver = self._backend.driver(request.driver)
         validate(request)
+        driver = self._backend.driver(request.driver)
         image = self._backend.image(request.image)
         await driver.prepare(image)
         cluster = await self._interrupted(request, image)
@@ -257,8 +251,7 @@ class ClusterMaker:
         masters = tuple(
             node.name for node in cluster.nodes if not node.roles or {"master", "cluster_manager"} & {*node.roles}
         )
-        engine = self._backend.engine(cluster)
-        try:
+        async with self._backend.engine(cluster) as engine:
             for node in cluster.nodes:
                 await driver.create(node, image, seeds=cluster.nodes, heap_mib=cluster.heap_mib)
                 await asyncio.sleep(0)  # others want to go on, such as the renewal of leases
@@ -266,8 +259,6 @@ class ClusterMaker:
                 await driver.start(node, bootstrap=masters)
                 await asyncio.sleep(0)
             await self._joined(cluster, driver, engine)
-        finally:
-            await engine.close()
 
     async def _joined(self, cluster: Cluster, driver: Owner, engine: Engine) -> None:
         expected = {node.name for node in cluster.nodes}

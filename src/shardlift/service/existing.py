@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 
 from shardlift.clock import SystemClock
 from shardlift.model import (
@@ -59,13 +61,15 @@ async def check_existing(
     from shardlift.engine.rest import enter  # noqa: PLC0415  (slow to import, and most commands do not need it)
 
     engine, name = await enter(access)
-    try:
+    async with engine:
         seen = await observe(engine, SystemClock(), readiness=True)
-    finally:
-        await engine.close()
+
+    def image_of(node: NodeSeen) -> str:  # nodes that run the target already need no upgrade
+        return image.id if (node.engine, node.version) == (image.engine, image.version) else ""
+
     asked = RuleInput(
         seen=seen,
-        cluster=cluster_of(name, seen, image),
+        cluster=cluster_of(name, seen.nodes, zone_attribute(seen.settings), seen.at, image_of),
         image=image,
         strategy=strategy,
         batch_size=batch_size,
@@ -97,29 +101,30 @@ def restart_under_way(seen: Observation) -> str | None:
     return f"{ALLOCATION_ENABLE} is {enable!r}, and shard copies that wait for a missing node: {waiting}"
 
 
-def cluster_of(name: str, seen: Observation, image: Image) -> Cluster:
-    """Return the cluster as it is. Nodes that run the target already need no upgrade."""
-    oldest = min(seen.nodes, key=lambda node: node.release)
+def cluster_of(
+    name: str, members: Sequence[NodeSeen], zone: str, at: datetime, image_of: Callable[[NodeSeen], str]
+) -> Cluster:
+    """Return the cluster as it is, without ids of ours. `zone`: the attribute that has the zone of each node."""
+    oldest = min(members, key=lambda node: node.release)
     return Cluster(
         id="",
         project_id="",
         name=name,
         engine=oldest.engine,
         version=oldest.version,
-        image_id="",
+        image_id=image_of(oldest),
         driver="",
         strategy=Strategy.AUTO,
         status=ClusterStatus.AVAILABLE,
-        created_at=seen.at,
-        updated_at=seen.at,
+        created_at=at,
+        updated_at=at,
         heap_mib=0,
-        nodes=tuple(_node(node, image, zone_attribute(seen.settings)) for node in seen.nodes),
+        nodes=tuple(_node(member, image_of(member), zone) for member in members),
     )
 
 
-def _node(seen: NodeSeen, image: Image, attribute: str) -> Node:
+def _node(seen: NodeSeen, image_id: str, attribute: str) -> Node:
     address, _, port = seen.address.rpartition(":")
-    done = (seen.engine, seen.version) == (image.engine, image.version)
     return Node(
         id=seen.id,
         cluster_id="",
@@ -130,7 +135,7 @@ def _node(seen: NodeSeen, image: Image, attribute: str) -> Node:
         address=address.strip("[]"),
         http_port=0,
         transport_port=int(port),
-        image_id=image.id if done else "",
+        image_id=image_id,
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
 
 from shardlift.clock import Clock
 from shardlift.errors import UsageError
@@ -15,6 +16,7 @@ from shardlift.service.adoption import Adoption
 from shardlift.service.audit import note
 from shardlift.service.checking import check_intent
 from shardlift.service.requests import CheckReport, Intent, MigrateRequest, Move
+from shardlift.service.spare_hosts import SpareHosts
 from shardlift.service.upgrade_paths import Keep
 from shardlift.service.upgrade_types import require_hands
 from shardlift.settings import Settings
@@ -23,18 +25,17 @@ from shardlift.store.store import Store, require_free
 Submit = Callable[[Cluster, Image, Intent, Keep], Awaitable[Task]]
 
 
+@dataclass(frozen=True)
 class NodeWork:
     """Checks such a request, and begins it. `submit`: checks the cluster itself, and stores the task."""
 
-    def __init__(
-        self, store: Store, backend: Backend, settings: Settings, clock: Clock, *, adoption: Adoption, submit: Submit
-    ) -> None:
-        self._store = store
-        self._backend = backend
-        self._settings = settings
-        self._clock = clock
-        self._adoption = adoption
-        self._submit = submit
+    _store: Store
+    _backend: Backend
+    _settings: Settings
+    _clock: Clock
+    _adoption: Adoption
+    _spare: SpareHosts
+    _submit: Submit
 
     async def begin(self, cluster: Cluster, request: Move) -> Task:
         note(moves.ACTIONS[type(request)], project_id=cluster.project_id, cluster_id=cluster.id)
@@ -57,7 +58,7 @@ class NodeWork:
 
     def _spare_hosts(self, cluster: Cluster) -> Mapping[str, str] | None:
         """Return the spare hosts of the cluster. None if Shardlift gives its nodes another zone where they are."""
-        return None if isinstance(self._backend.hosts(cluster), Owner) else self._backend.spare_hosts(cluster)
+        return None if isinstance(self._backend.hosts(cluster), Owner) else self._spare.of(cluster)
 
     async def _require_possible(self, cluster: Cluster, intent: Intent) -> None:
         """Raise UsageError unless somebody can do this on the hosts."""
@@ -80,7 +81,7 @@ class NodeWork:
     async def _check_zones(self, cluster: Cluster, request: MigrateRequest) -> None:
         """Check the request with the zones of the setting and of the project. Without the setting, new ones count."""
         known = self._settings.zone_names | await self._store.zones(cluster.project_id)
-        known |= frozenset(self._backend.spare_hosts(cluster).values())
+        known |= frozenset(self._spare.of(cluster).values())
         moves.check_migration(cluster, request, known, closed=bool(self._settings.zone_names))
 
     def _image_of(self, cluster: Cluster, intent: Intent) -> Image:

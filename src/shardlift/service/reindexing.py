@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import Callable, Iterable
+from contextlib import AbstractAsyncContextManager
 
 import structlog
 
@@ -44,7 +44,7 @@ class IndexRebuilder:
 
         Raises RefusedError if new indices on the present version would not help, and EngineError.
         """
-        async with self._engine(cluster) as engine:
+        async with self._backend.engine(cluster) as engine:
             seen = await engine.observe()
             old = too_old(seen, image)
             problem = useless(seen, image) if old else None
@@ -92,7 +92,7 @@ class IndexRebuilder:
         """Rebuild one index after the other. If one fails, the others still follow."""
         failures: list[ShardliftError] = []
         progress.stage(f"waiting until nothing else works on {cluster.name}")
-        async with self._owned(cluster.id) as lease, self._engine(cluster) as engine:
+        async with self._owned(cluster.id) as lease, self._backend.engine(cluster) as engine:
             require_free(await self._store.cluster(cluster.id))  # a task may have begun while we waited for the lease
             work = Reindexing(engine, self._backend.clock(cluster, self._clock), lease.check, progress.copied)
             for number, one in enumerate(rebuilds, 1):
@@ -133,7 +133,7 @@ class IndexRebuilder:
         """Return whether nothing is left to do for the cluster, or an operation has begun to do it."""
         try:
             cluster = await self._store.cluster(cluster_id)
-            async with self._engine(cluster) as engine:
+            async with self._backend.engine(cluster) as engine:
                 interrupted = await _interrupted(engine)
             if interrupted:
                 require_free(cluster)
@@ -148,14 +148,6 @@ class IndexRebuilder:
         except Exception:  # noqa: BLE001  (one cluster must not hold up the others; the next look tries again)
             _log.exception("rebuilt indices not looked for", cluster=cluster_id)
         return True
-
-    @asynccontextmanager
-    async def _engine(self, cluster: Cluster) -> AsyncIterator[Engine]:
-        engine = self._backend.engine(cluster)
-        try:
-            yield engine
-        finally:
-            await asyncio.shield(engine.close())
 
 
 async def _interrupted(engine: Engine) -> tuple[Rebuild, ...]:

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import replace
 from datetime import datetime
+from typing import Any
 
 from shardlift.clock import Clock
 from shardlift.errors import (
@@ -20,6 +21,7 @@ from shardlift.errors import (
     UsageError,
 )
 from shardlift.execution.backend import Backend
+from shardlift.execution.runner import Runner
 from shardlift.home import home_id
 from shardlift.hosts import jvm
 from shardlift.hosts.kinds import kind_of
@@ -131,9 +133,13 @@ class Service:
         self.upgrade_paths = UpgradePaths(
             self.store, backend, clock, self._submit, self._control.abort, rebuilder=self.rebuilder
         )
-        self._node_work = NodeWork(self.store, backend, settings, clock, adoption=self._adoption, submit=self._submit)
-        self.spare_hosts = SpareHosts(self.store, backend, self._maker.owned)
+        self.spare_hosts = SpareHosts(self.store, backend, kept.encryption, self._maker.owned)
+        self._node_work = NodeWork(self.store, backend, settings, clock, self._adoption, self.spare_hosts, self._submit)
         self.snapshots = Snapshots(SnapshotStore(database), self.store, backend, clock, self._maker.owned)
+
+    def runner(self, **more: Any) -> Runner:
+        """Return what runs the tasks of this service. `more`: options of `Runner`."""
+        return Runner(self.store, self.leases, backend=self.backend, settings=self.settings, clock=self.clock, **more)
 
     # projects and keys
 
@@ -182,7 +188,6 @@ class Service:
 
     def begin_create(self, request: CreateCluster) -> Operation:
         """Create a cluster in the background. Raises UsageError or NotFoundError if the request itself is wrong."""
-        self.backend.driver(request.driver)
         validate(request)
         image = self.backend.image(request.image)
         note("cluster.create", project_id=request.project_id, subject=request.name)
@@ -268,12 +273,9 @@ class Service:
     async def _node_states(self, cluster: Cluster, spares: Sequence[Node]) -> dict[str, NodeState]:
         driver = self.backend.hosts(cluster)
         versions: dict[str, str] = {}
-        engine = self.backend.engine(cluster)
-        try:
+        async with self.backend.engine(cluster) as engine:
             with suppress(EngineError):
                 versions = {member.name: str(member.version) for member in await engine.nodes()}
-        finally:
-            await engine.close()
         states = {}
         for node in (*cluster.nodes, *spares):
             process = await driver.process(node)

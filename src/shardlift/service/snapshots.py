@@ -61,7 +61,7 @@ class Snapshots:
 
     async def list(self, cluster: Cluster) -> tuple[Snapshot, ...]:
         """Return the cluster's snapshots, newest first. Raises EngineError when the cluster does not answer."""
-        async with self._engine(cluster) as engine:
+        async with self._backend.engine(cluster) as engine:
             return await self._list(cluster, engine)
 
     async def create(self, cluster: Cluster, name: str, *, description: str = "", indices: str = "") -> Snapshot:
@@ -238,16 +238,8 @@ class Snapshots:
         require_free(cluster)
         async with self._owned(cluster.id):
             require_free(await self._store.cluster(cluster.id))  # a task may have begun while we waited for the lease
-            async with self._engine(cluster) as engine:
+            async with self._backend.engine(cluster) as engine:
                 yield engine
-
-    @asynccontextmanager
-    async def _engine(self, cluster: Cluster) -> AsyncIterator[Engine]:
-        engine = self._backend.engine(cluster)
-        try:
-            yield engine
-        finally:
-            await engine.close()
 
 
 def _snapshot(cluster: Cluster, seen: SnapshotSeen, about: Note) -> Snapshot:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass, replace
 
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.execution.backend import Backend
@@ -11,23 +12,24 @@ from shardlift.hosts.protocol import Owner
 from shardlift.model import Cluster
 from shardlift.service.audit import note
 from shardlift.service.moves import ZONE
+from shardlift.store.encryption import Encryption
+from shardlift.store.hooks import access_of, seal_access
 from shardlift.store.leases import Lease
 from shardlift.store.store import Store, set_access
 
 
+@dataclass(frozen=True)
 class SpareHosts:
     """Registers spare hosts. `owned`: returns the cluster lease, because moves of nodes change the same data."""
 
-    def __init__(
-        self, store: Store, backend: Backend, owned: Callable[[str], AbstractAsyncContextManager[Lease]]
-    ) -> None:
-        self._store = store
-        self._backend = backend
-        self._owned = owned
+    _store: Store
+    _backend: Backend
+    _encryption: Encryption
+    _owned: Callable[[str], AbstractAsyncContextManager[Lease]]
 
     def of(self, cluster: Cluster) -> Mapping[str, str]:
         """Return the zone of each spare host."""
-        return self._backend.spare_hosts(cluster)
+        return access_of(self._encryption, cluster).spare_hosts if cluster.access else {}
 
     async def add(self, cluster: Cluster, host: str, zone: str) -> Mapping[str, str]:
         """Register a host, or change its zone. Raises DriverError if no node could move there."""
@@ -74,5 +76,6 @@ class SpareHosts:
         async with self._owned(cluster.id):
             present = await self._store.cluster(cluster.id)
             hosts = change(self.of(present))
-            await set_access(self._store.database, cluster.id, self._backend.with_spare_hosts(present, hosts))
+            access = replace(access_of(self._encryption, present), spare_hosts=dict(hosts))
+            await set_access(self._store.database, cluster.id, seal_access(self._encryption, present, access))
         return hosts

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Protocol
-
 from shardlift.clock import Clock
 from shardlift.engine.protocol import Engine
 from shardlift.errors import DriverError
-from shardlift.execution.backend import Backend
+from shardlift.execution.backend import Backend, Images
 from shardlift.hosts.protocol import Owner, ProcessSeen
 from shardlift.model import Cluster, Image, Node, Simulation
 from shardlift.simulator import faults
@@ -21,20 +19,12 @@ from shardlift.simulator.world import World
 _HTTP_PORT, _TRANSPORT_PORT = 9200, 9300
 
 
-class Images(Protocol):
-    """An image catalogue. Simulated nodes run every image without its archive."""
-
-    def all(self) -> tuple[Image, ...]: ...
-
-    def find(self, ref: str) -> Image: ...
-
-
 class ClustersBackend(Backend):
     """Many simulated clusters, each with its own clock."""
 
     def __init__(self, clusters: SimulatedClusters, images: Images) -> None:
         self.simulated = clusters
-        self._images = images
+        self.catalogue = images
         self._driver = ClustersDriver(clusters)
 
     def engine(self, cluster: Cluster) -> Engine:
@@ -43,12 +33,6 @@ class ClustersBackend(Backend):
     def driver(self, name: str) -> Owner:
         del name
         return self._driver
-
-    def images(self) -> tuple[Image, ...]:
-        return self._images.all()
-
-    def image(self, ref: str) -> Image:
-        return self._images.find(ref)
 
     def register_cluster(self, cluster: Cluster, simulation: Simulation | None) -> None:
         if not self.simulated.has(cluster.id):  # a killed `cluster create` may have created it

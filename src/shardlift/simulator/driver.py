@@ -1,5 +1,7 @@
 """The hosts of a simulated cluster. `World.effects` lists each change, but no repeated call."""
 
+# ruff: noqa: ARG002  # the protocol names the arguments
+
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Collection, Mapping
@@ -30,7 +32,6 @@ class SimDriver(Machines, Owner):
         self._ready.add(image.id)
 
     async def image_ready(self, image: Image, node: Node | None = None) -> bool:
-        del node
         return image.id in self._ready
 
     async def allocate(self, count: int, taken: frozenset[str]) -> tuple[tuple[str, int, int], ...]:
@@ -38,7 +39,6 @@ class SimDriver(Machines, Owner):
         return tuple((next(free), 9200, 9300) for _ in range(count))
 
     async def create(self, node: Node, image: Image, *, seeds: tuple[Node, ...], heap_mib: int) -> None:
-        del heap_mib
         world = self._world_of(node)
         world.advance()
         known = world.nodes.get(node.name)
@@ -59,7 +59,6 @@ class SimDriver(Machines, Owner):
         return None if pid is None else ProcessSeen(pid, float(pid))
 
     async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> ProcessSeen:
-        del bootstrap
         simulated = self._node(node)
         if simulated.pid is None:
             async with self._effect("start", node):
@@ -123,7 +122,6 @@ class SimDriver(Machines, Owner):
         return True
 
     async def restore(self, node: Node, image: Image, *, key: str, zone: str | None = None) -> Restored:
-        del image
         simulated = self._node(node)
         if key not in simulated.backups:
             raise DriverError(f"no backup {key} of {node.name}")
@@ -135,7 +133,6 @@ class SimDriver(Machines, Owner):
         return Restored(already=already, translated=(), kept=())
 
     async def plugins(self, node: Node) -> tuple[PluginSeen, ...]:
-        del node
         return ()
 
     async def discard(self, node: Node, *, key: str) -> None:
@@ -150,7 +147,6 @@ class SimDriver(Machines, Owner):
         return NewHost(host, node.address, f"127.77.1.{1 + sum(host.encode()) % 250}", self._node(node).disk_bytes)
 
     async def move_in(self, node: Node, host: NewHost, *, key: str, zone: str | None, rehearse: bool) -> None:
-        del host, zone, rehearse
         await self._errand(f"move in {key}", node, "move in")
 
     async def follow_move(self, node: Node, host: NewHost, *, key: str) -> tuple[str, ...]:
@@ -171,7 +167,6 @@ class SimDriver(Machines, Owner):
     async def run_script(
         self, node: Node, script: bytes, *, key: str, environment: Mapping[str, str], timeout_s: float
     ) -> Ended:
-        del environment, timeout_s
         simulated, fails = self._node(node), b"exit 1" in script
         if key not in simulated.errands:
             async with self._effect("script", node):
@@ -180,11 +175,9 @@ class SimDriver(Machines, Owner):
         return Ended(int(fails), "simulated", _SCRIPT_S)
 
     async def reboot_problem(self, nodes: Collection[Node]) -> str | None:
-        del nodes
         return None
 
     async def reboot(self, node: Node, *, key: str, timeout_s: float) -> None:
-        del timeout_s
         simulated = self._node(node)
         if simulated.pid is not None:
             raise DriverError(f"{node.name} is running")
@@ -211,7 +204,6 @@ class SimDriver(Machines, Owner):
                 del world.nodes[node.name]
 
     def _world_of(self, node: Node) -> World:
-        del node
         return self._world
 
     def _node(self, node: Node) -> SimNode:

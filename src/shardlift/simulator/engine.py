@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager
 
+from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
 from shardlift.model import (
     ClusterSettings,
@@ -42,7 +43,7 @@ _READY = Readiness(deprecations=(), old_security=False)  # simulated clusters ha
 _WATERMARKS = {"low": "85%", "high": "90%", "flood_stage": "95%"}
 
 
-class SimEngine:
+class SimEngine(Engine):
     """Answers from the state of the world. Each call passes `interceptor`, and takes `call_s` after its work."""
 
     def __init__(self, world: World, interceptor: Interceptor | None = None, call_s: float = _CALL_S) -> None:

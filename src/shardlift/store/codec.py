@@ -70,10 +70,6 @@ def wait_from(text: str | None, until: datetime | None) -> Wait | None:
     return None if waits is None else replace(waits, until=until)
 
 
-def spare_to_json(spare: Node) -> str:
-    return to_json(spare)
-
-
 def spare_from(text: str) -> Node:
     """Return the spare node that a row of the undo log describes."""
     return from_json(Node, text)

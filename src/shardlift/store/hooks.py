@@ -10,8 +10,8 @@ from typing import Any
 from sqlalchemy import null, select, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from shardlift.errors import BusyError, NotFoundError
-from shardlift.model import TrafficHook
+from shardlift.errors import BusyError, EngineError, NotFoundError
+from shardlift.model import Access, Cluster, TrafficHook
 from shardlift.printed import command
 from shardlift.store.codec import from_json, to_json
 from shardlift.store.database import Database
@@ -83,3 +83,15 @@ def _row(cluster_id: str) -> str:
 def access_row(cluster_id: str) -> str:
     """Return the name of the row that the encryption binds the login of an adopted cluster to."""
     return f"cluster/{cluster_id}/access"
+
+
+def access_of(encryption: Encryption, found: Cluster) -> Access:
+    """Return the login of an adopted cluster."""
+    if found.access is None:
+        again = command("shardlift cluster adopt {} URL", found.name)
+        raise EngineError(f"Shardlift has no login for {found.name}", remedy=f"run `{again}`")
+    return from_json(Access, encryption.open(found.access, access_row(found.id)))
+
+
+def seal_access(encryption: Encryption, found: Cluster, access: Access) -> str:
+    return encryption.encrypt(to_json(access), access_row(found.id))

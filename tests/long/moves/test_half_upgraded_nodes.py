@@ -20,7 +20,7 @@ import pytest
 
 from shardlift.demo.client import Call
 from shardlift.hosts import jvm
-from shardlift.hosts.users import owners
+from shardlift.hosts.users import owner
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import Image, Node, StepStatus, Strategy, Task, TaskStatus
@@ -46,7 +46,7 @@ class ByHand:
     async def start(self, node: Node, image: Image) -> None:
         """Run the engine's program, which comes from this image. Wait until the node has joined and has copies."""
         folder = self.real.folder(node)
-        (user,) = owners([folder / "data"])
+        user = owner(folder / "data")
         java = jvm.choose(image, jvm.find(self.real.stage.settings))
         tmp = folder / "run" / "tmp"
         log = tmp / "by-hand.log"

@@ -8,6 +8,7 @@ from shardlift.execution.spare_nodes import take_over
 from shardlift.hosts.scripts import script_of
 from shardlift.model import Health, SubStep
 from shardlift.printed import named
+from shardlift.program import said
 from shardlift.releases.built_in import is_built_in
 
 
@@ -158,15 +159,14 @@ async def _run_script(ctx: StepContext) -> dict[str, object]:
         environment={"SHARDLIFT_CLUSTER": ctx.cluster.name, "SHARDLIFT_NODE": ctx.node.name},
         timeout_s=ctx.settings.host_command_timeout_s,
     )
-    evidence: dict[str, object] = {"exit_code": ended.code, "took_s": ended.took_s, "output": ended.output}
     if ended.code != 0:
         end = "did not end in time" if ended.code is None else f"ended with code {ended.code}"
         raise StepFailedError(
-            f"your script {ctx.policy.script} {end} on the host of {named(ctx.node.name)}{ended.said}",
-            evidence=evidence,
+            f"your script {ctx.policy.script} {end} on the host of {named(ctx.node.name)}{said(ended.output)}",
+            evidence=ended.evidence,
             remedy="repair the script or the host, then retry: Shardlift runs it again there",
         )
-    return evidence
+    return ended.evidence
 
 
 async def _require_not_red(ctx: StepContext) -> None:

@@ -5,10 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from shardlift.errors import EngineError, SameNameError
-from shardlift.execution.context import (
-    Outcome,
-    StepContext,
-)
+from shardlift.execution.context import Outcome, StepContext
 from shardlift.model import NodeSeen, SubStep
 
 

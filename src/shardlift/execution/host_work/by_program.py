@@ -6,16 +6,12 @@ from collections.abc import Mapping
 from datetime import datetime, timedelta
 
 from shardlift.errors import SameNameError
-from shardlift.execution.context import (
-    Outcome,
-    StepContext,
-    StepFailedError,
-)
+from shardlift.execution.context import Outcome, StepContext, StepFailedError
 from shardlift.execution.host_work.by_others import ByOthers, arrival, has_stopped, members_of
 from shardlift.home import home_id
 from shardlift.model import NodeSeen
 from shardlift.printed import named
-from shardlift.program import run_program
+from shardlift.program import run_program, said
 
 # While the program runs, the progress of the sub-step has these: the home whose server runs it, and until when it may
 # run. If this server is lost, the program goes on, and only a server of the same home sees its end.
@@ -110,16 +106,11 @@ async def _run(ctx: StepContext, action: str) -> dict[str, object]:
             f"Shardlift cannot run {command[0]}: {error.strerror or error}",
             remedy="make it executable for the user that `shardlift serve` runs as, then retry",
         ) from None
-    evidence: dict[str, object] = {
-        "action": action,
-        "exit_code": ended.code,
-        "took_s": round(ended.took_s, 3),
-        "output": ended.output,
-    }
+    evidence = {"action": action, **ended.evidence}
     if ended.code != 0:
         end = "did not end in time" if ended.code is None else f"ended with code {ended.code}"
         raise StepFailedError(
-            f"your program {command[0]} should {action} {named(ctx.node.name)}, but it {end}{ended.said}",
+            f"your program {command[0]} should {action} {named(ctx.node.name)}, but it {end}{said(ended.output)}",
             evidence=evidence,
             remedy="fix the cause, then retry: Shardlift runs the program again",
         )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from shardlift.execution.context import AbortedError, Outcome, StepContext, StepFailedError
+from shardlift.execution.context import Outcome, StepContext, StepFailedError
 from shardlift.execution.danger import danger
 from shardlift.execution.host_work import host_work
 from shardlift.execution.spare_nodes import join_temporary_master
@@ -50,8 +50,7 @@ async def _snapshots_end(ctx: StepContext) -> None:
     async for _ in ctx.rounds(ctx.settings.safety_timeout_s):
         if not await ctx.engine.snapshot_runs():
             return
-        if await ctx.abort_requested():
-            raise AbortedError("someone aborted the task before the node was stopped")
+        await ctx.unless_aborted("before the node was stopped")
         await ctx.report({"waiting_for": "the end of a snapshot, which would be incomplete without the node"})
     raise StepFailedError(
         f"a snapshot has been running for {ctx.settings.safety_timeout_s:.0f} s",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from shardlift.execution.context import READING_REST, AbortedError, Outcome, StepContext, StepFailedError
+from shardlift.execution.context import READING_REST, Outcome, StepContext, StepFailedError
 from shardlift.model import Finding, Health, Observation, Severity
 from shardlift.planning.rules.lists import check_node
 from shardlift.planning.rules.rule_input import RuleInput
@@ -36,8 +36,7 @@ async def _wait_for_rules(ctx: StepContext) -> tuple[Observation, tuple[Finding,
     blocking: tuple[Finding, ...] = ()
     look_at_s, red_since_s = ctx.clock.elapsed_s(), None
     async for _ in ctx.rounds(ctx.settings.safety_timeout_s):
-        if await ctx.abort_requested():
-            raise AbortedError("someone aborted the task before the node was stopped")
+        await ctx.unless_aborted("before the node was stopped")
         begun_s = ctx.clock.elapsed_s()
         if begun_s < look_at_s:
             continue

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from shardlift.errors import HookError
-from shardlift.execution.context import AbortedError, Outcome, StepContext, StepFailedError
+from shardlift.execution.context import Outcome, StepContext, StepFailedError
 from shardlift.model import Leftovers, TrafficHook
 
 # A request that was already on its way can arrive right after a look.
@@ -56,8 +56,7 @@ async def traffic_removal(ctx: StepContext) -> Outcome:
 async def _wait_for_requests(ctx: StepContext, hook: TrafficHook, answer: str, evidence: dict[str, object]) -> Outcome:
     begun_s, quiet, seen = ctx.clock.elapsed_s(), 0, _InFlight(None, None)
     async for _ in ctx.rounds(hook.in_flight_timeout_s):
-        if await ctx.abort_requested():
-            raise AbortedError("someone aborted the task before the node was stopped")
+        await ctx.unless_aborted("before the node was stopped")
         seen = _InFlight(await ctx.engine.in_flight(ctx.node.name), await _sessions(ctx))
         quiet = quiet + 1 if seen.none else 0
         if quiet >= _QUIET_LOOKS:

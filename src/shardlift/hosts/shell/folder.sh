@@ -4,6 +4,10 @@
 #
 #     start FOLDER IMAGE NAME=VALUE ... PROGRAM ...   start the engine unless it runs, and answer like `process`
 #     remove KEY FOLDER NAME                          delete a configuration file
+#     switch KEY FOLDER ENGINE true|false             link the stopped node to an engine; true: and put its data aside
+#     take KEY FOLDER OTHER                           give the emptied node the data of another stopped one
+#     discard KEY FOLDER                              delete the data that these two have put aside
+#     brought ENGINE                                  the plugins in the folder of an engine
 BACKUP_BLOCKS=524288 # 256 MiB
 CONSOLE_BYTES=8388608 TAIL_BYTES=131072
 ALIKE='chmod 640 ".$2.new"'
@@ -14,7 +18,7 @@ become() { # FOLDER: if we are root, work as its owner. While a node changes its
     # shellcheck disable=SC2046 # user and group
     set -- $(stat -L -c '%u %g' -- "$1" "$conf" "$node/logs" 2>/dev/null | grep -v '^0 ') 65534 65534
     id "$1" >/dev/null 2>&1 && groups=init || groups=clear
-    user=$1 identity="setpriv --reuid $1 --regid $2 --$groups-groups --"
+    user=$1 group=$2 identity="setpriv --reuid $1 --regid $2 --$groups-groups --"
 }
 
 # shellcheck disable=SC2086 # several words
@@ -196,19 +200,81 @@ log() { # LINES. Engines also print their log, so the console has both.
     fi | tail -n "$1"
 }
 
+# --- its engine and its disk. Only Shardlift's user can write to the folder that has their names.
+
+need_stopped() {
+    look
+    test "$pid" = 0 || fail "${node##*/} still runs as process $pid" "stop it, then retry"
+}
+
+must() { output=$("$@" 2>&1) || fail "$output" "check disk space, owner and mode there, then retry"; }
+
+is_done() { test -e "$task.$1" || grep -qsF "\"$1\": \"$key\"" "$node/node.json"; } # WHAT; earlier releases used node.json
+
+set_done() { must mkdir -p "$node/backups" && must touch "$task.$1" && sync "$task.$1"; }
+
+new_data() { # FOLDER of a node
+    become "$1/config"
+    must mkdir -p -m 750 "$1/data"
+    test -z "$identity" || must chown "$user:$group" "$1/data"
+}
+
+switch() { # ENGINE true|false
+    need_stopped
+    changed=
+    if "$2" && ! is_done fresh_data_for; then # a node that lost its disk has no data
+        test -e "$node/data.$key" || test ! -e "$node/data" || must mv "$node/data" "$node/data.$key"
+        new_data "$node" && set_done fresh_data_for
+        changed=yes
+    fi
+    if test "$(readlink "$home")" != "$1"; then # one rename, so that there always is an engine
+        must ln -sfn "$1" "$node/run/engine" && must mv -f "$node/run/engine" "$node/"
+        changed=yes
+    fi
+    test -z "$changed" || note switch "\"key\": \"$key\", \"image\": \"${1##*/}\", \"fresh_data\": $2"
+    put changed $changed
+}
+
+take() { # OTHER. After a crash behind the rename, the other node has no data folder.
+    need_stopped
+    (node=$1 conf=$1/config && need_stopped) || exit
+    if ! is_done data_taken_for; then
+        if test -e "$1/data"; then
+            if test -e "$node/data" && ! rmdir "$node/data" 2>/dev/null; then # someone has started the node since
+                is_done fresh_data_for && test ! -e "$node/data.$key.again" ||
+                    fail "the folder $node/data is not empty" "see whose data these are, and move them away; then retry"
+                must mv "$node/data" "$node/data.$key.again"
+            fi
+            must mv "$1/data" "$node/"
+        fi
+        test -e "$node/data" || fail "the node ${1##*/} has no data at $1/data" "put the data back there, then retry"
+        set_done data_taken_for
+        note 'hand over' "\"key\": \"$key\", \"source\": \"${1##*/}\""
+        put changed yes
+    fi
+    new_data "$1"
+}
+
+discard() { # rm follows no link, whatever the engine's user does meanwhile
+    test -e "$node/data.$key" || test -e "$node/data.$key.again" || return 0
+    must rm -rf "$node/data.$key" "$node/data.$key.again"
+    note discard "\"key\": \"$key\""
+}
+
 main() {
     verb=$1 key= && shift
-    case $verb in backup | saved | write | remove) key=$1 && shift ;; esac
+    case $verb in backup | saved | write | remove | switch | take | discard) key=$1 && shift ;; esac
     node=$1 name=${2-} && shift
     home=$node/engine conf=$node/config kind=archive task=$node/backups/$key unit=node
     cd / || exit
-    case $verb in start | stop | kill | backup | write | remove) take_turn ;; esac
+    case $verb in start | stop | kill | backup | write | remove | switch | take) take_turn ;; esac
     case $verb in
     process) look && answer ;;
     start) start "$@" && answer ;;
     stop) end stop TERM ;;
     kill) end kill KILL ;;
-    log) log "$1" ;;
+    log | switch | take | discard) "$verb" "$@" ;;
+    brought) home=$node identity= && plugins ;;
     plugins) describe && plugins ;;
     backup) trap '' XFSZ && ulimit -f $BACKUP_BLOCKS && backup ;;
     read) read_file ;;

@@ -27,7 +27,7 @@
 #                                           old version was tried before and refused
 #     neighbours UNIT                       the other engines that run on this host
 #     reboot KEY UNIT                       reboot the host once, while the engine is stopped; it stays down until `start`
-#     survey PEER FOLDER                    what a spare host has: its address towards PEER, engines, memory and disk
+#     survey PEER FOLDER                    what a spare host has: its address towards PEER, engines and disk
 #     pack KEY UNIT                         print what makes the node, besides engine and data, as a tar archive
 #     settle KEY UNIT PACKAGE VERSION       install the staged package on a spare host, with such an archive from standard
 #                                           input; the engine stays down until `start`

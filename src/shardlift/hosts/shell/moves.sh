@@ -8,7 +8,6 @@ survey() { # PEER FOLDER
         for kind in "deb $package" "rpm $package"; do ! has_package || put package "$package" "$(installed_version)"; done
         certified_here "/etc/$package"
     done
-    put memory "$(awk '/^MemTotal/ { printf "%.0f", $2 * 1024 }' /proc/meminfo)"
     folder=$2
     until test -d "$folder"; do folder=${folder%/*} folder=${folder:-/}; done
     put free "$(free "$folder")"

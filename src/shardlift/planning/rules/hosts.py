@@ -194,13 +194,6 @@ def _engines_apart(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _package_obtainable(name: str, host: HostReport, image: Image) -> Iterator[Finding]:
-    for obstacle in host.obstacles:
-        yield blocks(
-            name,
-            reason="Shardlift cannot replace the engine on this host",
-            evidence=obstacle,
-            remedy="`shardlift docs existing#archives` shows how to lay one out; or upgrade with --by-hand",
-        )
     kind, version = host.installed.kind, str(image.version)
     offered = {*host.offered, *(number for number, file in host.sendable if file == kind)}
     if kind == "archive":

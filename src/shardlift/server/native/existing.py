@@ -150,7 +150,7 @@ class HostDocument(Document):
     held: bool = Field(description="Whether someone holds the package at its version")
     offered: list[str] = Field(description="Versions that the host's package source has, the oldest first")
     source_problem: str = Field(description="Why the package source does not answer; empty if it does")
-    obstacles: list[str] = Field(description="Why Shardlift cannot replace the engine of an archive")
+    obstacles: list[str] = Field(default=[], description="Empty: Shardlift replaces the engine of every archive")
     home: str = Field(description="Folder of the engine")
     masked: bool = Field(description="Whether someone has masked the systemd unit")
     enabled: bool = Field(description="Whether systemd starts the engine after a reboot")

@@ -4,10 +4,10 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, TypeVar
+from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query, Request
-from pydantic import BaseModel, Field
+from pydantic import Field
 
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Task, TaskKind
@@ -37,8 +37,6 @@ from shardlift.service.requests import PolicyChange, UpgradeRequest
 from shardlift.service.watching import SignedOutError
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
-
-Body = TypeVar("Body", bound=BaseModel)
 
 Revision = Annotated[int, Field(ge=0)]
 Wait = Annotated[int, Field(ge=0, le=60)]
