@@ -132,6 +132,14 @@ async def test_two_nodes_with_one_name_are_the_persons_to_repair(lab: Lab, monke
         await lab.until_completed(task, 1)
 
 
+async def test_the_person_brings_the_release_also_to_hosts_that_shardlift_reaches(lab: Lab) -> None:
+    """People choose this way for what Shardlift cannot install, such as another engine."""
+    task, person = await lab.submit(Strategy.AUTO, policy=BY_HAND), Person(lab)
+    async with lab.driven():
+        await lab.until_blocked(task, f"on {task.total[0]}")
+    assert not await person.hosts.image_ready(NEW)
+
+
 async def test_a_killed_process_continues_with_the_person(lab: Lab) -> None:
     task = await lab.submit(Strategy.AUTO, policy=BY_HAND)
     first = task.total[0]

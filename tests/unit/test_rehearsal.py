@@ -108,3 +108,15 @@ async def test_settings_that_the_engine_refuses_are_found_before_the_node_stops(
     with pytest.raises(DriverError, match=r"line 2 of opensearch\.yml is not UTF-8"):
         await nodes.backup(NODE, key="task-1")
     assert agent.count("backup") == 0
+
+
+async def test_edited_logging_of_an_archive_gets_the_new_defaults_and_keeps_its_lines(tmp_path: Path) -> None:
+    agent, nodes = remote(
+        tmp_path,
+        installed=[Installed("archive", "opensearch", str(NEW.version), "installed")],
+        read=[lambda _unit, name: {"log4j2.properties": b"layout = old\nstatus = error\nmine = 1\n"}.get(name)],
+        packaged=[lambda *words: b"layout = %s\nstatus = error\n" % (b"new" if str(NEW.version) in words else b"old")],
+        finish=[()],
+    )
+    await nodes.restore(NODE, NEW, key="task-1")
+    assert [words[-1] for words in agent.asked if words[0] == "write"] == [b"layout = new\nstatus = error\nmine = 1\n"]

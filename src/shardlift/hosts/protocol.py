@@ -183,10 +183,9 @@ class Driver(Hosts):
 
     @abstractmethod
     async def restore(self, node: Node, image: Image, *, key: str, zone: str | None = None) -> Restored:
-        """Rebuild the node's configuration for the image, from its defaults and the backup of this key.
+        """Fit the node's configuration to the image. Requires the backup of this key.
 
-        If someone has changed the configuration since the backup, this first updates the backup. `zone`: the node's new
-        zone, or None to keep the configured one.
+        `zone`: the node's new zone, or None to keep the configured one.
         """
 
     @abstractmethod

@@ -7,10 +7,10 @@ from shardlift.execution.host_work import host_work
 
 
 async def configuration_restoration(ctx: StepContext) -> Outcome:
-    """Build the node's configuration for the target version, from the backup and the defaults of the target image.
+    """Fit the node's configuration to the target version. It gets the new defaults, and people's lines stay.
 
-    Checks first: whether the node got another engine or zone at all. May run twice: it always starts from the backup,
-    so the result is the same.
+    Checks first: whether the node got another engine or zone at all. May run twice: a file that fits already does
+    not change again.
     """
     if not ctx.replaced:
         return ONLY_RESTARTED
