@@ -44,12 +44,14 @@ note() { # EFFECT FACTS: a line of host.log, which proves what Shardlift did her
     printf '{"time": "%s", "effect": "%s", %s}\n' "$(date +%FT%T+00:00)" "$1" "$2" >>"$node/host.log"
 }
 
-lock() { ! command -v flock >/dev/null || flock "$@"; } # without flock, the engine's lock on its data remains
+# macOS lacks flock and setsid, and has Perl.
+command -v flock >/dev/null || flock() { perl -e 'open(F, ">>&=", pop) && flock(F, @ARGV ? 6 : 2) or exit 1' -- "$@"; }
+detached() { if command -v setsid >/dev/null; then exec setsid "$@"; else exec perl -MPOSIX -e 'setsid; exec @ARGV' "$@"; fi; }
 
 take_turn() { # an agent goes on if Shardlift is killed, and the next one waits for it
     test -d "$node/run" || return 0
     exec 9>>"$node/run/turn.lock"
-    lock 9
+    flock 9
 }
 
 # --- its process
@@ -68,6 +70,7 @@ mark_of() { # PID: print what no later process with this pid has; fail if it has
 }
 
 processes() { # print pid, parent and session of each living process
+    test -r /proc/self/stat || { ps -A -o stat= -o pid= -o ppid= -o pgid= | awk '!/^ *Z/ { print $2, $3, $4 }' && return; }
     (set +f && grep -asH '' /proc/[0-9]*/stat) |
         awk '{ split($0, path, "/"); sub(/.*\) /, "") } NF > 40 && ($1 !~ /[ZX]/ || $18 > 1) { print path[3], $2, $4 }'
 }
@@ -97,7 +100,8 @@ in_session() { processes | awk -v session="$session" 'session && $3 == session &
 
 orphans() { # Children of a dead engine block its data and ports. Its pid may be in use again, so ask their environment.
     for one in $(in_session); do
-        ! as_engine cat "/proc/$one/environ" 2>/dev/null | tr '\0' '\n' | grep -qxF "SHARDLIFT_NODE=$node" || echo "$one"
+        found=$(if test -r /proc/self/stat; then as_engine cat "/proc/$one/environ" | tr '\0' ' '; else ps eww "$one"; fi 2>/dev/null)
+        case " $found " in *" SHARDLIFT_NODE=$node "*) echo "$one" ;; esac
     done
 }
 
@@ -172,7 +176,7 @@ start() { # IMAGE NAME=VALUE ... PROGRAM ...
     look
     test "$pid" = 0 || return 0
     exec 8>>"$node/run/lock" # the engine inherits it, so it never starts twice, whatever has happened to pid.json
-    lock -n 8 || fail "a process that its engine left behind still holds $node/run/lock" \
+    flock -n 8 || fail "a process that its engine left behind still holds $node/run/lock" \
         "find the process with fuser, end it, then retry"
     test ! -e "$console" || test "$(wc -c <"$console")" -le $CONSOLE_BYTES || mv "$console" "$node/console.1.log"
     echo "--- start of $image at $(date +%FT%T+00:00)" >>"$console" && cd "$node/run/tmp" ||
@@ -181,7 +185,7 @@ start() { # IMAGE NAME=VALUE ... PROGRAM ...
     pid=$(
         umask 027 && ulimit -n "$(ulimit -Hn)"
         # shellcheck disable=SC2086 # several words
-        $(command -v setsid) $identity sh -c 'exec env -i "$@" 3>&-' sh "$@" 3>&1 >>"$console" 2>&1 </dev/null 9>&- &
+        detached $identity sh -c 'exec env -i "$@" 3>&-' sh "$@" 3>&1 >>"$console" 2>&1 </dev/null 9>&- &
         echo $!
     )
     state=running started=$(date +%s) file=$node/run/pid.json
