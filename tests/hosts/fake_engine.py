@@ -319,7 +319,11 @@ class Master:
         chosen = [one for one in members if word in {one["name"], one["id"]}]
         if not chosen and re.fullmatch(r"h\d", word):  # a node that has left
             return {"nodes": {}}
-        return {"nodes": {one["id"]: _described(one, flat=flat) for one in chosen or members}}
+        found = {one["id"]: _described(one, flat=flat) for one in chosen or members}
+        for copy in self._copies():
+            if copy["node"] in found:
+                found[copy["node"]]["indices"]["shards"][copy["index"]] = [{"0": {"store": {"size_in_bytes": 2**20}}}]
+        return {"nodes": found}
 
 
 def _described(one: Json, *, flat: bool) -> Json:

@@ -15,7 +15,7 @@ import pytest
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.model import Access, Policy, TaskStatus
 from shardlift.server.backends import open_home_service
-from shardlift.service.requests import MigrateRequest, UpgradeRequest
+from shardlift.service.requests import MigrateRequest, ReplaceRequest, UpgradeRequest
 from shardlift.settings import Settings
 from tests.samples import make_image, make_task
 
@@ -204,6 +204,8 @@ async def test_nodes_of_an_adopted_cluster_move_to_its_spare_hosts(
         request = MigrateRequest(cluster.id, "zone-a", "zone-b", policy=Policy(by_hand=True))
         with pytest.raises(UsageError, match="3 nodes of prod would move to zone-b, and 1 spare hosts are there"):
             await service.check_move(request)
+        with pytest.raises(UsageError, match=f"h8 is in zone zone-b, and {node.name} in zone-a"):
+            await service.check_move(ReplaceRequest(cluster.id, node.name, host="h8", policy=request.policy))
         assert await service.spare_hosts.remove(cluster, "h8") == {"h9": "zone-c"}
         with pytest.raises(NotFoundError, match="prod has no spare host h8"):
             await service.spare_hosts.remove(cluster, "h8")

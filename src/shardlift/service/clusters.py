@@ -18,6 +18,7 @@ from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.protocol import Owner, able
 from shardlift.model import Cluster, ClusterStatus, EngineKind, Health, Image, InstanceType, Node, Simulation
 from shardlift.printed import command
+from shardlift.service.moves import ZONE
 from shardlift.service.requests import CreateCluster
 from shardlift.settings import Settings
 from shardlift.simulator.clusters import layout
@@ -31,7 +32,6 @@ _log = structlog.get_logger(__name__)
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,31}")
 _OWN_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.-]{0,31}")
 _SHORTEST = 4  # the rule of CSS for clusters that it creates
-_ZONE = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 _WITH_DATA = {InstanceType.ESS, InstanceType.COLD}
 _JOIN_POLL_S = 5.0
 _ROUND_S = 0.3
@@ -81,7 +81,7 @@ def validate(request: CreateCluster) -> None:
             value=",".join(sorted(kinds)),
             remedy="add data nodes (data=3) or dedicated masters (master=3)",
         )
-    if not request.zones or not all(_ZONE.fullmatch(zone) for zone in request.zones):
+    if not request.zones or not all(ZONE.fullmatch(zone) for zone in request.zones):
         raise UsageError(
             "a zone's name has 1 to 64 letters, digits, - . or _",
             field="zones",

@@ -36,7 +36,9 @@ def intent_of(cluster: Cluster, request: Move, spare_hosts: Mapping[str, str] | 
         if spare_hosts is not None:
             intent = replace(intent, hosts=_dealt(cluster, intent.to_zones, spare_hosts))
         return intent
-    return _replacement(cluster, request) if isinstance(request, ReplaceRequest) else _restart(cluster, request)
+    if isinstance(request, ReplaceRequest):
+        return _replacement(cluster, request, spare_hosts or {})
+    return _restart(cluster, request)
 
 
 def check_migration(cluster: Cluster, request: MigrateRequest, known_zones: frozenset[str], *, closed: bool) -> None:
@@ -120,8 +122,8 @@ def _dealt(cluster: Cluster, to_zones: Mapping[str, str], spare_hosts: Mapping[s
     return hosts
 
 
-def _replacement(cluster: Cluster, request: ReplaceRequest) -> Intent:
-    """Replace one node. It keeps its id, name and address. Raises NotFoundError for an unknown node."""
+def _replacement(cluster: Cluster, request: ReplaceRequest, spare_hosts: Mapping[str, str]) -> Intent:
+    """Replace one node. It keeps its id, name and zone. Raises NotFoundError for an unknown node."""
     node = next((one for one in cluster.nodes if request.node in (one.id, one.name)), None)
     if node is None:
         raise NotFoundError(
@@ -130,6 +132,9 @@ def _replacement(cluster: Cluster, request: ReplaceRequest) -> Intent:
             value=request.node,
             remedy=f"choose one of: {', '.join(one.name for one in cluster.nodes[:_NAMED_MAX])}",
         )
+    if node.zone and (zone := spare_hosts.get(request.host, node.zone)) != node.zone:
+        reason = f"{request.host} is in zone {zone}, and {node.name} in {node.zone}"  # the engine would not know
+        raise UsageError(reason, field="host", value=request.host, remedy="choose a host in the node's zone")
     return Intent(
         kind=TaskKind.REPLACING,
         strategy=Strategy.DRAIN if request.migrate_data else Strategy.IN_PLACE,

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -45,6 +48,33 @@ def change_zones(home: Path, server_url: str, source: str, target: str) -> None:
     client.update_az_by_instance_type(UpdateAzByInstanceTypeRequest(cluster_id, "all", body))
 
 
+def listens(host: str) -> bool:
+    """Whether a node runs on this host. Its kernel answers, however busy the engine is."""
+    try:
+        socket.create_connection((address(host), 9300), 1).close()
+    except OSError:
+        return False
+    return True
+
+
+@asynccontextmanager
+async def majority_watched() -> AsyncIterator[None]:
+    """Assert that one of the three masters was away at times, and never two."""
+    counts = set[int]()
+
+    async def watch() -> None:
+        while True:
+            counts.add(sum(await asyncio.gather(*(asyncio.to_thread(listens, host) for host in (*HOSTS, SPARE)))))
+            await asyncio.sleep(0.5)
+
+    watching = asyncio.create_task(watch())
+    try:
+        yield
+    finally:
+        watching.cancel()
+    assert counts == {2, 3}
+
+
 async def test_the_work_of_a_year(books: Books, rack: Rack, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     script, server = fast_home / "zones.sh", Server(fast_home)
     await asyncio.to_thread(script.write_text, _ZONES)
@@ -62,7 +92,7 @@ async def test_the_work_of_a_year(books: Books, rack: Rack, fast_home: Path, mon
         server.start()
         adopt(books, fast_home)
         urls = [f"https://{address(name)}:9200" for name in (*HOSTS, SPARE)]
-        async with probed(urls, books.ca, after=[url for url in urls if address("h3") not in url]):
+        async with probed(urls, books.ca, after=[url for url in urls if address("h3") not in url]), majority_watched():
             await done("restart", "books")
             await done("restart", "books", "--run", str(script))
             await done("restart", "books", "--reboot", "--node", "h1")

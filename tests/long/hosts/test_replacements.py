@@ -23,6 +23,12 @@ _REFUSES = """
 sudo mkdir -p /etc/systemd/system/opensearch.service.d
 printf '[Service]\\nExecStartPre=/bin/false\\n' | sudo tee /etc/systemd/system/opensearch.service.d/refuses.conf
 """
+_SMALL = "sudo mkdir /var/lib/opensearch && sudo mount -t tmpfs -o size=64k small /var/lib/opensearch"
+_OTHER = """
+mkdir -p -m 755 other/DEBIAN
+printf 'Package: opensearch\\nVersion: 1.3.20\\nArchitecture: all\\n' >other/DEBIAN/control
+dpkg-deb -b other && sudo dpkg -i other.deb
+"""
 _STATE = """
 dpkg-query -W -f '${Package} ${db:Status-Status}\\n' | grep -v not-installed | sha256sum
 sudo find /etc/opensearch /etc/systemd/system/opensearch.service.d /var/lib/opensearch -type f | sort
@@ -192,6 +198,8 @@ async def test_nodes_change_zones_and_unsuitable_hosts_are_refused(
         with pytest.raises(AssertionError, match="0 spare hosts are there"):
             begin(fast_home, "migrate", "books", "--from", "c", "--to", "a")
         command(fast_home, "host", "add", "books", SPARE, "--zone", "d")
+        with pytest.raises(AssertionError, match=f"{SPARE} is in zone d, and h1 in a"):
+            begin(fast_home, "replace", "books", "h1", "--with", SPARE)
         give_certificate(books)
         task = await ended(fast_home, server, begin(fast_home, "migrate", "books", "--from", "c", "--to", "d"))
         assert task["status"] == "SUCCESS", task["fail_message"]
@@ -199,3 +207,16 @@ async def test_nodes_change_zones_and_unsuitable_hosts_are_refused(
     finally:
         server.kill()
     assert "node.attr.zone: d" in rack.run(SPARE, "sudo cat /etc/opensearch/opensearch.yml")
+
+
+async def test_a_host_that_is_too_small_or_has_another_release_is_refused(
+    spare: Books, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    spare.call("PUT", "/large", {"settings": {"number_of_replicas": 2}}).raise_for_status()
+    log_in(spare, monkeypatch)
+    adopt(spare, fast_home)
+    give_certificate(spare)
+    for fault, says in ((_SMALL, "no room for the copies"), (_OTHER, r"it has opensearch 1\.3\.20, and the node runs")):
+        spare.rack.run(SPARE, fault)
+        with pytest.raises(AssertionError, match=says):
+            begin(fast_home, "replace", "books", "h1", "--with", SPARE, "--no-migrate-data")
