@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import shutil
 import signal
 import time
 from collections.abc import AsyncIterator
@@ -156,7 +157,7 @@ async def test_an_operator_starts_the_old_engine() -> None:
         before = await real.settings()
         report = await real.stage.service.check(UpgradeRequest(real.stage.cluster.id, real.stage.target.id))
         assert report.plan is not None
-        in_the_way = real.folder(real.stage.cluster.node(report.plan.nodes[0].name)) / "engine.tmp"
+        in_the_way = real.folder(real.stage.cluster.node(report.plan.nodes[0].name)) / "run" / "engine"
         in_the_way.mkdir()
         node: list[Node] = []
 
@@ -167,7 +168,7 @@ async def test_an_operator_starts_the_old_engine() -> None:
             assert (await real.members())[node[0].name]["attributes"]["rack"] == "r7"
             assert await real.versions() == {"2.19.4"}
             await made_master(real, node[0])
-            in_the_way.rmdir()
+            shutil.rmtree(in_the_way)
             return await retried(real)
 
         task = await real.under_load(act)
