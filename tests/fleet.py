@@ -351,10 +351,10 @@ async def until_ended(service: Service, tasks: list[Task]) -> list[Task]:
     while True:
         with suppress(StoreError):  # the database is away for a moment
             async with service.store.database.read() as connection:
-                if await connection.scalar(running) is None:
-                    break
+                left = await connection.scalar(running)
+            if left is None:
+                return list(await service.store.known_tasks(ids))
         await asyncio.sleep(1)
-    return list(await service.store.known_tasks(ids))
 
 
 def hit_by_faults(fleet: Fleet, frozen_s: float = 0) -> list[Hit]:
