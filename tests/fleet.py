@@ -16,7 +16,7 @@ import threading
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -25,6 +25,7 @@ import psycopg
 from sqlalchemy import select
 
 import shardlift
+from shardlift.home import file_lock
 from shardlift.model import InstanceType, Simulation, Strategy, Task, TaskStatus
 from shardlift.service.requests import CreateCluster, NodeGroup, UpgradeRequest
 from shardlift.service.service import Service
@@ -147,6 +148,7 @@ class Worker:
     """`shardlift worker` or `serve`, which reaches the database through `relay`."""
 
     def __init__(self, home: Path, relay: Relay, command: str = "worker", **settings: str) -> None:
+        self.home = home
         self.relay = relay
         self.command = command
         self.log = home / f"worker-{time.monotonic_ns()}.log"
@@ -165,6 +167,13 @@ class Worker:
 
     def send(self, number: signal.Signals) -> None:
         self.process.send_signal(number)
+
+    def freeze(self) -> None:
+        """Freeze it, but not while it writes a simulated cluster. That would freeze the cluster, too."""
+        with ExitStack() as stack:
+            for path in sorted(self.home.glob("sim/*.lock")):
+                stack.enter_context(file_lock(path).acquire(timeout=_START_S, poll_interval=0.001))
+            self.send(signal.SIGSTOP)
 
     def end(self) -> None:
         """End it as an administrator does, and wait."""
@@ -370,7 +379,7 @@ def hit_by_faults(fleet: Fleet, frozen_s: float = 0) -> list[Hit]:
 
     frozen = fleet.busiest()
     hits.append(hit("frozen", frozen))
-    frozen.send(signal.SIGSTOP)
+    frozen.freeze()
     fleet.until_taken_over(frozen)
     time.sleep(max(0, hits[-1].at_s + frozen_s - time.time()))
     frozen.send(signal.SIGCONT)

@@ -127,10 +127,11 @@ def path_part(text: str, field: str) -> str:
 def home_id(home: Path) -> str:
     """Return the id of this home. It stays the same when the home moves, or its machine gets another name."""
     path = home / "home.id"
-    with file_lock(home / "home.id.lock"):
-        if not path.exists():
-            write_file(path, uuid.uuid4().hex)
-        return path.read_text()
+    if not path.exists():  # readers take no lock: a process that froze with it would stop all others
+        with file_lock(home / "home.id.lock"):
+            if not path.exists():
+                write_file(path, uuid.uuid4().hex)
+    return path.read_text()
 
 
 def file_lock(path: Path) -> FileLock:

@@ -11,6 +11,7 @@ import sqlite3
 import stat
 import subprocess
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 
@@ -18,7 +19,7 @@ import pytest
 
 from shardlift.cli.main import run
 from shardlift.cli.session import Session, own_server
-from shardlift.home import write_file
+from shardlift.home import file_lock, home_id, write_file
 from shardlift.server.backends import open_home_service
 from shardlift.service.profile import first_project, read_credentials, write_credentials
 from shardlift.service.requests import Credentials
@@ -427,3 +428,9 @@ async def test_a_first_start_that_was_killed_is_finished_by_the_next(fast_home: 
         assert await service.keys.find(profile.ak) is not None
         assert len(await service.projects()) == 1
     assert not staged.exists()
+
+
+def test_a_frozen_process_keeps_nobody_from_the_id_of_the_home(fast_home: Path) -> None:
+    first = home_id(fast_home)
+    with ThreadPoolExecutor() as other, file_lock(fast_home / "home.id.lock"):
+        assert other.submit(home_id, fast_home).result(timeout=20) == first
