@@ -1,7 +1,6 @@
 """Write down what the program offers: `describe_program.py COMMIT` makes `tests/data/offers/COMMIT.json`.
 
-`tests/unit/test_offers.py` compares the files with today's program. Run this tool once for each release, with the
-environment of the project. It runs the program of that commit from a worktree of its own.
+`tests/unit/test_offers.py` compares the files with today's program. Run this tool once for each release.
 """
 
 from __future__ import annotations
@@ -20,6 +19,8 @@ from enum import Enum
 from importlib import import_module
 from pathlib import Path
 from typing import Any, get_args
+
+from earlier_release import python_of
 
 ROOT = Path(__file__).parents[1]
 FOLDER = ROOT / "tests" / "data" / "offers"
@@ -239,15 +240,9 @@ def _plain(value: object) -> Any:
 
 def main(commit: str) -> None:
     """Describe the program of this commit in a process of its own."""
-    with tempfile.TemporaryDirectory() as folder:
-        tree = Path(folder) / "tree"
-        subprocess.run(["git", "worktree", "add", "--quiet", "--detach", tree, commit], cwd=ROOT, check=True)
-        try:
-            code = "import describe_program, json; print(json.dumps(describe_program.described()))"
-            environment = {**os.environ, "PYTHONPATH": f"{tree / 'src'}:{ROOT / 'tools'}"}
-            ran = subprocess.run([sys.executable, "-c", code], env=environment, check=True, stdout=subprocess.PIPE)
-        finally:
-            subprocess.run(["git", "worktree", "remove", "--force", tree], cwd=ROOT, check=True)
+    code = "import describe_program, json; print(json.dumps(describe_program.described()))"
+    environment = {**os.environ, "PYTHONPATH": str(ROOT / "tools")}
+    ran = subprocess.run([python_of(commit), "-c", code], env=environment, check=True, stdout=subprocess.PIPE)
     found = json.loads(ran.stdout)
     FOLDER.mkdir(parents=True, exist_ok=True)
     parts = (

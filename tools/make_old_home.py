@@ -17,6 +17,8 @@ import time
 from contextlib import closing
 from pathlib import Path
 
+from earlier_release import python_of
+
 ROOT = Path(__file__).parents[1]
 FOLDER = ROOT / "tests" / "data" / "homes"
 _STRATEGIES = ("auto", "in_place", "drain", "surge")
@@ -25,11 +27,11 @@ _LIMIT_S = 300
 _COUNT = "SELECT count(*) FROM step WHERE status = 'SUCCESS' GROUP BY task_id ORDER BY 1 DESC LIMIT 1"
 
 
-def make(source: Path, home: Path) -> None:
-    """Let the program in `source` begin the upgrades, and kill it."""
+def make(python: str, home: Path) -> None:
+    """Let the program of this Python begin the upgrades, and kill it."""
     own = {name: value for name, value in os.environ.items() if not name.startswith("SHARDLIFT_")}
-    environment = {**own, "PYTHONPATH": str(source), "SHARDLIFT_HOME": str(home)}
-    program = (sys.executable, "-m", "shardlift")
+    environment = {**own, "SHARDLIFT_HOME": str(home)}
+    program = (python, "-m", "shardlift")
     for strategy in _STRATEGIES:
         cluster = ("--driver", "sim", "--image", "opensearch:2.19.4", "--strategy", strategy, "--speed", "100")
         name = strategy.replace("_", "-")
@@ -54,14 +56,9 @@ def _wait(database: Path) -> None:
 
 
 def main(commit: str) -> None:
-    """Run the program of this commit from a worktree of its own."""
     with tempfile.TemporaryDirectory() as folder:
-        tree, home = Path(folder) / "tree", Path(folder) / "home"
-        subprocess.run(["git", "worktree", "add", "--quiet", "--detach", tree, commit], cwd=ROOT, check=True)
-        try:
-            make(tree / "src", home)
-        finally:
-            subprocess.run(["git", "worktree", "remove", "--force", tree], cwd=ROOT, check=True)
+        home = Path(folder) / "home"
+        make(python_of(commit), home)
         FOLDER.mkdir(parents=True, exist_ok=True)
         with tarfile.open(FOLDER / f"{commit}.tar.xz", "w:xz") as archive:
             archive.add(home, ".", filter=_anonymous)

@@ -1,4 +1,4 @@
-"""Real engines in tests boot with the quick compiler alone. That takes a third less processor time."""
+"""Real engines in tests boot with the quick compiler alone (a third less processor time) and an untouched heap."""
 
 from __future__ import annotations
 
@@ -7,4 +7,4 @@ import pytest
 
 @pytest.fixture(autouse=True)
 def quick_boots(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("SHARDLIFT_JVM_OPTIONS", "-XX:TieredStopAtLevel=1")
+    monkeypatch.setenv("SHARDLIFT_JVM_OPTIONS", "-XX:TieredStopAtLevel=1 -XX:-AlwaysPreTouch")

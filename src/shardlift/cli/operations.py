@@ -5,6 +5,7 @@ from __future__ import annotations
 from shardlift.cli.client import Client, Document
 from shardlift.cli.output import say, stderr
 from shardlift.errors import ShardliftError, error_of
+from shardlift.hosts.kinds import kind_of
 from shardlift.model.values.releases import release
 
 _WAIT_S = 1
@@ -44,7 +45,8 @@ def _counted(operation: Document) -> tuple[int | None, int | None]:
 def pull_for(client: Client, cluster: str, image: str) -> None:
     """Download the image for a following upgrade of real nodes. The upgrade itself would do it silently."""
     found = client.get("clusters", cluster, states=False)
-    if found["driver"] != "local" or found["busy_with"] is not None:
+    kind = kind_of(found["driver"])
+    if not (kind.owned and kind.real) or found["busy_with"] is not None:
         return
     image = release(image, found["engine"])
     if client.get("images", image)["pulled"]:

@@ -1,0 +1,36 @@
+"""Install an earlier release with the packages that it had pinned: `earlier_release.py COMMIT` prints its folder.
+
+The folder has the files of that commit, and its program in `.venv`. Today's packages would not run it.
+"""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).parents[1]
+
+
+def installed(commit: str) -> Path:
+    """Return the folder of the release. The first call makes it."""
+    tree = ROOT / ".cache" / "releases" / commit
+    if not (tree / ".venv" / "bin" / "shardlift").exists():
+        shutil.rmtree(tree, ignore_errors=True)
+        subprocess.run(["git", "clone", "--quiet", "--no-checkout", ROOT, tree], check=True)
+        subprocess.run(["git", "checkout", "--quiet", "--detach", commit], cwd=tree, check=True)
+        subprocess.run([sys.executable, "-m", "venv", "--without-pip", tree / ".venv"], check=True)
+        install = (sys.executable, str(ROOT / "tools" / "uv.py"), "pip", "install", "--quiet", "--python", ".venv")
+        subprocess.run([*install, "--require-hashes", "-r", "requirements/dev.txt"], cwd=tree, check=True)
+        subprocess.run([*install, "--no-deps", "--no-build-isolation", "-e", "."], cwd=tree, check=True)
+    return tree
+
+
+def python_of(commit: str) -> str:
+    """Return a Python that imports Shardlift as it was at this commit."""
+    return str(installed(commit) / ".venv" / "bin" / "python")
+
+
+if __name__ == "__main__":
+    print(installed(sys.argv[1]))
