@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from shardlift.demo.probe import Rates
 from shardlift.engine.rest import RestEngine, open_engine
 from shardlift.execution.executor import Event
 from shardlift.execution.runner import Runner
@@ -26,6 +27,8 @@ from shardlift.settings import Settings
 _BOOT_TIMEOUT_S = 300
 _STOP_TIMEOUT_S = 60
 _HEAP_MIB = 512
+# Clients send at a fixed rate, however slow the machine is. With more, they take the cores that booting engines need.
+RATES = Rates(writes=8, searches=2)
 
 
 def say(text: str) -> None:

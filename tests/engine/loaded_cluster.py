@@ -22,7 +22,7 @@ from shardlift.server.app import create_app
 from shardlift.server.backends import open_home_service
 from shardlift.service.requests import CreateCluster, NodeGroup, UpgradeRequest
 from shardlift.settings import load_settings
-from tests.engine.cluster import real_home, runner_of, say
+from tests.engine.cluster import RATES, real_home, runner_of, say
 
 OLD, NEW = "opensearch:2.19.4", "opensearch:2.19.5"
 AWARENESS = "cluster.routing.allocation.awareness"
@@ -125,7 +125,7 @@ class LoadedCluster:
 
     async def under_load(self, act: Callable[[], Awaitable[Task]]) -> Task:
         """Run `act` while a client probes the cluster, and assert that the client noticed nothing."""
-        seen = await under_load(self.stage, act, say)
+        seen = await under_load(self.stage, act, say, RATES)
         assert_served(seen)
         return seen.result
 

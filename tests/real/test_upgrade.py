@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import pytest
 
-from shardlift.demo.probe import Rates
 from shardlift.demo.stage import under_load
 from shardlift.model import Strategy
-from tests.engine.cluster import say
+from tests.engine.cluster import RATES, say
 from tests.engine.sdk_upgrade import (
     NOTHING_LEFT,
     ORDERS,
@@ -43,7 +42,7 @@ async def test_in_place_while_the_server_dies_after_each_sub_step() -> None:
             return await followed(stage, sdk)
 
         before = await processes(stage)
-        seen = await under_load(stage, act, say, Rates(writes=8, searches=2))  # other tests need the cores, too
+        seen = await under_load(stage, act, say, RATES)
         assert_served(seen)
         assert server.points_left == []
         assert server.deaths == 16

@@ -18,7 +18,7 @@ from shardlift.demo.client import Call, ClusterClient
 from shardlift.demo.stage import Stage, under_load, versions
 from shardlift.model import Strategy
 from shardlift.service.profile import read_credentials
-from tests.engine.cluster import say
+from tests.engine.cluster import RATES, say
 from tests.engine.sdk_upgrade import (
     Sdk,
     Server,
@@ -225,7 +225,7 @@ async def test_pause_abort_and_approve_while_the_server_dies() -> None:
             await until_stable(stage)
             return await canary_paused_then_approved(stage, server)
 
-        seen = await under_load(stage, act, say)
+        seen = await under_load(stage, act, say, RATES)
         assert_served(seen)
         assert server.points_left == []
         assert server.deaths == 4

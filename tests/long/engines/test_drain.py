@@ -11,7 +11,7 @@ import pytest
 from shardlift.demo.stage import Stage, under_load
 from shardlift.model import Strategy
 from shardlift.service.profile import read_credentials
-from tests.engine.cluster import say
+from tests.engine.cluster import RATES, say
 from tests.engine.sdk_upgrade import (
     NOTHING_LEFT,
     Sdk,
@@ -48,7 +48,7 @@ async def test_drain_with_an_engine_that_does_not_start_at_first() -> None:
             assert (await sdk.detail()).execute_times == "2", "the second request changed nothing"
             return await followed(stage, sdk)
 
-        seen = await under_load(stage, act, say)
+        seen = await under_load(stage, act, say, RATES)
         assert_served(seen)
         await sdk.idle()
         assert await settings_of(stage) == NOTHING_LEFT

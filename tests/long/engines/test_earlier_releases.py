@@ -14,14 +14,13 @@ import pytest
 
 from shardlift.demo.client import ClusterClient
 from shardlift.demo.load import create_indices, load
-from shardlift.demo.probe import Rates
 from shardlift.demo.stage import Stage, fetch, under_load
 from shardlift.hosts.this_machine import FolderAgent, ThisMachine
 from shardlift.model import SubStep
 from shardlift.server.backends import open_home_service
 from shardlift.service.profile import read_credentials
 from shardlift.settings import load_settings
-from tests.engine.cluster import real_home, say
+from tests.engine.cluster import RATES, real_home, say
 from tests.engine.sdk_upgrade import NOTHING_LEFT, assert_served, processes, settings_of
 from tests.quick_start import command
 
@@ -82,7 +81,7 @@ async def test_real_nodes_of_an_earlier_release_continue(commit: str, strategy: 
                     await asyncio.to_thread(command, home, "task", "watch", task_id)
                     return str((await service.task(task_id)).status)
 
-                assert_served(await under_load(stage, finish, say, Rates(writes=8, searches=2)))
+                assert_served(await under_load(stage, finish, say, RATES))
                 assert await settings_of(stage) == NOTHING_LEFT
                 await service.delete_cluster(cluster.id)
                 assert not [*settings.nodes_path.iterdir()]

@@ -19,7 +19,7 @@ from shardlift.demo.stage import under_load
 from shardlift.errors import RefusedError
 from shardlift.model import Strategy, TaskStatus, UpgradePath, UpgradePathStatus
 from shardlift.service.requests import UpgradeRequest
-from tests.engine.cluster import say
+from tests.engine.cluster import RATES, say
 from tests.engine.loaded_cluster import LoadedCluster, assert_served, ess, loaded_cluster, upgrade
 
 pytestmark = pytest.mark.timeout(1800)
@@ -55,7 +55,7 @@ async def test_one_cluster_from_6_8_to_3_4() -> None:
         serving(real.stage.settings.home),
     ):
         try:
-            seen = await under_load(real.stage, lambda: follow_upgrade_path(real), say)
+            seen = await under_load(real.stage, lambda: follow_upgrade_path(real), say, RATES)
         except BaseException:
             say(f"---- log of serve ----\n{log_tail(real.stage.settings.home)}")
             raise
