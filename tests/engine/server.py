@@ -17,6 +17,7 @@ from shardlift.demo.client import ClusterClient
 from shardlift.demo.probe import Probe
 from shardlift.demo.verify import verify_probe
 from tests.certificates import trusting
+from tests.engine.cluster import RATES
 from tests.engine.secured import ADMIN
 
 _START_S = 300
@@ -63,7 +64,7 @@ async def probed(urls: Sequence[str], ca: Path, *, after: Sequence[str] = ()) ->
     `after`: the URLs of the nodes in the end, if some have moved.
     """
     async with ClusterClient(urls, login=ADMIN, tls=trusting(ca)) as client:
-        probe, over = Probe(client, ["books"]), asyncio.Event()
+        probe, over = Probe(client, ["books"], RATES), asyncio.Event()
         running = asyncio.create_task(probe.run(over))
         try:
             yield

@@ -88,6 +88,14 @@ async def test_a_write_without_an_answer_counts_once():
     assert probe.writes.first_try_failed > 0
 
 
+async def test_the_client_repeats_nothing_in_silence():
+    with FakeCluster(faults=Faults(apply_then_hang_up=frozenset({0}))) as cluster:
+        async with ClusterClient(cluster.urls) as client:
+            outcome = await client.ask(cluster.urls[0], Call("PUT", "/a/_doc/1?op_type=create", b"{}"))
+    assert (outcome.status, outcome.unsent) == (0, False)
+    assert cluster.puts == 1
+
+
 async def test_writes_that_every_node_refuses_are_not_lost():
     with FakeCluster(faults=Faults(refuse_writes=frozenset({0, 1, 2}))) as cluster:
         probe, seen = await probed(cluster, deadline_s=BRIEF_S)

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import itertools
+import json
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from http import HTTPStatus
 from ssl import SSLContext
 from typing import Any, Self
 
-import httpx
+import aiohttp
 
 _RETRIED_STATUS = frozenset({429, 500, 502, 503, 504})
 _PAUSE_S = 0.05
@@ -42,7 +45,7 @@ class Outcome:
 
     @property
     def ok(self) -> bool:
-        return httpx.codes.is_success(self.status)
+        return HTTPStatus.OK <= self.status < HTTPStatus.MULTIPLE_CHOICES
 
     @property
     def at_once(self) -> bool:
@@ -75,15 +78,21 @@ class ClusterClient:
         self._urls = tuple(urls)
         self._deadline_s = deadline_s
         self._turn = itertools.count()
-        limits = httpx.Limits(max_connections=200, max_keepalive_connections=100)
-        # Nodes of this machine need no proxy from the environment.
-        self._http = httpx.AsyncClient(timeout=timeout_s, limits=limits, trust_env=False, auth=login, verify=tls)
+        self._tls, self._timeout = tls, aiohttp.ClientTimeout(connect=timeout_s, sock_read=timeout_s)
+        self._login = login and {"Authorization": "Basic " + base64.b64encode(":".join(login).encode()).decode()}
 
     async def __aenter__(self) -> Self:
+        # Not httpx: it looks at each open connection for each call, and so takes a whole core after a stall.
+        self._http = aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(limit=200, ssl=self._tls),
+            timeout=self._timeout,
+            headers=self._login,
+            middlewares=(_once,),
+        )
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self._http.aclose()
+        await self._http.close()
 
     async def call(self, call: Call, *, good: Callable[[Any], bool] | None = None) -> Outcome:
         """Send the call until the deadline, and to each node at least once. The outcome has all failures."""
@@ -115,16 +124,24 @@ class ClusterClient:
         path = call.again_path if again and call.again_path is not None else call.path
         headers = {"Content-Type": call.content_type} if call.body is not None else {}
         try:
-            answer = await self._http.request(call.method, url + path, content=call.body, headers=headers)
-            body = answer.json() if answer.content else None
-        except httpx.TransportError as error:
-            unsent = isinstance(error, httpx.ConnectError)
+            async with self._http.request(call.method, url + path, data=call.body, headers=headers) as answer:
+                body = json.loads(await answer.read() or b"null")
+        except (aiohttp.ClientError, OSError) as error:
+            unsent = isinstance(error, aiohttp.ClientConnectorError)
             return Outcome(0, None, (f"{url}: {type(error).__name__} {error}".rstrip(),), unsent)
         except ValueError:
             return Outcome(0, None, (f"{url}: the answer is not JSON",))
-        if answer.is_success:
-            return Outcome(answer.status_code, body, ())
-        return Outcome(answer.status_code, body, (f"{url}: {answer.status_code} {str(body)[:200]}",))
+        return Outcome(answer.status, body, () if answer.ok else (f"{url}: {answer.status} {str(body)[:200]}",))
+
+
+async def _once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
+    """After these two errors, aiohttp would repeat the request in silence, and hide what the client must count."""
+    try:
+        return await send(request)
+    except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
+        if isinstance(error, aiohttp.ClientConnectorError):  # nothing was sent
+            raise
+        raise aiohttp.ClientConnectionError(str(error)) from None
 
 
 def _worth_another_try(status: int, call: Call) -> bool:
@@ -133,4 +150,4 @@ def _worth_another_try(status: int, call: Call) -> bool:
     A conflict over an id that only this call uses is retried too. If a primary stops during a create, the engine sends
     the create to the next primary, which may already have the document. The retry by `again_path` then succeeds.
     """
-    return status == 0 or status in _RETRIED_STATUS or (status == httpx.codes.CONFLICT and call.again_path is not None)
+    return status == 0 or status in _RETRIED_STATUS or (status == HTTPStatus.CONFLICT and call.again_path is not None)
