@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat,
 from shardlift.errors import UsageError
 from shardlift.pem import pem_of, present
 from shardlift.printed import command
+from shardlift.reading import content_of
 from shardlift.settings import Settings
 
 _CERT = "SHARDLIFT_TLS_CERT_FILE"
@@ -120,7 +121,7 @@ def client_context(settings: Settings) -> ssl.SSLContext:
 
 
 def _certificate(path: Path, field: str = _CERT) -> x509.Certificate:
-    content = _read(path, field)
+    content = content_of(path, field)
     try:
         return x509.load_pem_x509_certificates(pem_of(content, str(path)).encode())[0]
     except (ValueError, IndexError) as error:
@@ -133,7 +134,7 @@ def _certificate(path: Path, field: str = _CERT) -> x509.Certificate:
 
 
 def _private_key(path: Path) -> PrivateKeyTypes:
-    data = _read(path, _KEY)
+    data = content_of(path, _KEY)
     try:
         return load_pem_private_key(pem_of(data, str(path)).encode(), password=None)
     except TypeError:
@@ -150,18 +151,6 @@ def _private_key(path: Path) -> PrivateKeyTypes:
             field=_KEY,
             value=str(path),
             remedy=f"set {_KEY} to a file with the line -----BEGIN PRIVATE KEY-----",
-        ) from None
-
-
-def _read(path: Path, field: str) -> bytes:
-    try:
-        return path.read_bytes()
-    except OSError as error:
-        raise UsageError(
-            f"Shardlift cannot read {path}: {error.strerror}",
-            field=field,
-            value=str(path),
-            remedy=f"set {field} to a file that the user of `shardlift serve` can read",
         ) from None
 
 

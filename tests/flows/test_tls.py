@@ -77,6 +77,7 @@ def test_a_server_speaks_tls_and_takes_renewed_files(
         ("cert missing", "SHARDLIFT_TLS_CERT_FILE", "No such file"),
         ("key missing", "SHARDLIFT_TLS_KEY_FILE", "No such file"),
         ("cert is a folder", "SHARDLIFT_TLS_CERT_FILE", "Is a directory"),
+        ("cert is endless", "SHARDLIFT_TLS_CERT_FILE", "more than 1048576 bytes"),
         ("cert is none", "SHARDLIFT_TLS_CERT_FILE", "no PEM certificate"),
         ("key is none", "SHARDLIFT_TLS_KEY_FILE", "no PEM private key"),
         ("key encrypted", "SHARDLIFT_TLS_KEY_FILE", "is encrypted"),
@@ -99,6 +100,8 @@ def test_the_server_does_not_start_with_wrong_files(
             files.key.unlink()
         case "cert is a folder":
             cert = str(authority.folder)
+        case "cert is endless":
+            cert = "/dev/zero"
         case "cert is none":
             files.cert.write_text("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
         case "key is none":

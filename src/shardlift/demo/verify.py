@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -88,14 +87,8 @@ async def _missing(client: ClusterClient, url: str, written: Sequence[Written], 
     return missing
 
 
-def _pages(written: Sequence[Written]) -> Iterator[tuple[str, tuple[Written, ...]]]:
+def _pages(written: Sequence[Written]) -> Iterator[tuple[str, list[Written]]]:
     """Yield pages of up to 500 documents of one index."""
-    by_index = sorted(written, key=lambda one: one.index)
-    for index, group in itertools.groupby(by_index, key=lambda one: one.index):
-        yield from ((index, page) for page in _chunks(group))
-
-
-def _chunks(group: Iterable[Written]) -> Iterator[tuple[Written, ...]]:
-    rest = iter(group)
-    while page := tuple(itertools.islice(rest, _PAGE)):
-        yield page
+    for index in sorted({one.index for one in written}):
+        group = [one for one in written if one.index == index]
+        yield from ((index, group[first : first + _PAGE]) for first in range(0, len(group), _PAGE))
