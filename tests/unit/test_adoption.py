@@ -153,7 +153,7 @@ def test_shardlift_refuses_what_it_cannot_do_on_an_adopted_cluster(
     for words, says in (
         (("cluster", "delete", "prod", "--yes"), "cluster forget prod"),
         (("restart", "prod"), "add --by-hand"),
-        (("migrate", "prod", "--from", "a", "--to", "b", "--by-hand"), "no all node is in a"),
+        (("migrate", "prod", "--from", "a", "--to", "b", "--by-hand"), "no node is in zone a"),
         (("replace", "prod", "data-3", "--with", "spare"), "add --by-hand"),
         (("upgrade", "prod", "--to", "elasticsearch:8.19.21"), "add --by-hand"),
         (("upgrade", "prod", "--to", "elasticsearch:8.19.21", "--by-hand", "--strategy", "surge"), "cannot add nodes"),

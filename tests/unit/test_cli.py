@@ -156,6 +156,16 @@ def test_check_writes_its_report_for_a_known_cluster_too(books, tmp_path):
     assert "yet: fix 1 problem first.</h1>" in page.read_text()
 
 
+@pytest.mark.parametrize("words", [("restart",), ("migrate", "--from", "zone-a", "--to", "b")])
+def test_nodes_are_chosen_by_the_roles_of_cluster_create(books, words):
+    code, report, _ = books(*words, "books", "--type", "Data", "--check", "--json")
+    assert (code, len(report["forecast"]["nodes"])) == (0, 3)
+    code, _, err = books(*words, "books", "--type", "dta", "--check")
+    assert code == 2
+    assert "dta" in err
+    assert "ess-master" in err, "it names the choices"
+
+
 def test_a_refused_upgrade_names_rule_evidence_and_remedy(books):
     code, out, err = books("upgrade", "books", *TO, "--backup-check", "--json")
     assert code == 3

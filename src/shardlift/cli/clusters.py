@@ -14,7 +14,7 @@ from shardlift.cli.asking import at_terminal, confirm_name
 from shardlift.cli.client import Client, Document
 from shardlift.cli.hooks import hook, hook_fields
 from shardlift.cli.operations import finished
-from shardlift.cli.options import ClusterRef
+from shardlift.cli.options import ROLES, ClusterRef
 from shardlift.cli.output import AsJson, print_fields, print_json, print_table, say
 from shardlift.cli.session import client_of
 from shardlift.cli.simulation import Data, Indices, Replicas, Speed, simulation_of
@@ -29,14 +29,6 @@ from shardlift.readable import moment
 app = typer.Typer(no_args_is_help=True)
 
 Project = Annotated[str | None, typer.Option(help="Project, by name or id; by default the profile's.")]
-
-_ROLES = {
-    "data": InstanceType.ESS,
-    "cold": InstanceType.COLD,
-    "client": InstanceType.CLIENT,
-    "master": InstanceType.MASTER,
-}
-
 
 app.command("hook")(hook)
 app.command("adopt")(adopt)
@@ -177,14 +169,14 @@ def counts_of(text: str) -> dict[InstanceType, int]:
     counts: dict[InstanceType, int] = {}
     for part in listed(text) or ("",):
         role, _, number = (word.strip().lower() for word in part.partition("="))
-        if role not in _ROLES or not number.isdecimal() or _ROLES[role] in counts:
+        if role not in ROLES or not number.isdecimal() or ROLES[role] in counts:
             raise UsageError(
                 f"{part!r} is not a role with a number, or the role is there twice",
                 field="--roles",
                 value=text,
-                remedy=f"give each role once, such as data=3,master=3; the roles are {', '.join(_ROLES)}",
+                remedy=f"give each role once, such as data=3,master=3; the roles are {', '.join(ROLES)}",
             )
-        counts[_ROLES[role]] = int(number)
+        counts[InstanceType(ROLES[role])] = int(number)
     return counts
 
 

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from shardlift.cli.options import ByHand, ClusterRef, Gate, HostCommand, Window, policy_body
+from shardlift.cli.options import ByHand, ClusterRef, Gate, HostCommand, Window, policy_body, types_of
 from shardlift.cli.output import AsJson, print_json, say
 from shardlift.cli.session import client_of, session_of
 from shardlift.cli.tasks import Watch, begin_or_watch
@@ -26,7 +26,7 @@ def migrate(
     target: Annotated[
         str, typer.Option("--to", help="New zone. With several (a,b,c), Shardlift spreads the nodes evenly.")
     ],
-    inst_type: Annotated[str, typer.Option("--type", help="all, ess, ess-cold, ess-client or ess-master.")] = "all",
+    inst_type: Annotated[str, typer.Option("--type", help="all, data (ess), cold, client or master.")] = "all",
     gate: Gate = None,
     window: Window = None,
     by_hand: ByHand = False,
@@ -40,7 +40,7 @@ def migrate(
     Nodes of an adopted cluster move to its spare hosts there: see `shardlift host add`.
     """
     policy = policy_body(canary=None, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
-    body = {"source": source, "target": target, "inst_type": inst_type, "policy": policy}
+    body = {"source": source, "target": target, "inst_type": types_of(inst_type), "policy": policy}
     _begin(context, cluster, "migrate", body, check=check, watch=watch, as_json=as_json)
 
 
@@ -78,7 +78,7 @@ def restart(
     *,
     node: Annotated[list[str] | None, typer.Option("--node", help="Only this node, by name or id. Repeatable.")] = None,
     zone: Annotated[str | None, typer.Option("--zone", help="Only the nodes of these zones (a,b).")] = None,
-    inst_type: Annotated[str | None, typer.Option("--type", help="Only nodes of these types (ess,ess-master).")] = None,
+    inst_type: Annotated[str | None, typer.Option("--type", help="Only these roles, such as data,master.")] = None,
     reboot: Annotated[
         bool, typer.Option("--reboot", help="Reboot each host while its node is away, after the script of --run.")
     ] = False,
@@ -111,6 +111,7 @@ def restart(
             remedy="give one of these options",
         )
     by, value = words[0] if words else ("role", "all")
+    value = types_of(value) if by == "role" else value
     policy = policy_body(canary=canary, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
     body = {"by": by, "value": value, "policy": policy, "script": str(run.absolute()) if run else "", "reboot": reboot}
     _begin(context, cluster, "restart", body, check=check, watch=watch, as_json=as_json)

@@ -14,8 +14,9 @@ from shardlift.cli.completion import cluster_names
 from shardlift.cli.output import say
 from shardlift.errors import UsageError
 from shardlift.model.policy import here_words
-from shardlift.model.values import WrongValueError
+from shardlift.model.values import WrongValueError, listed, spelled
 
+ROLES = {"data": "ess", "cold": "ess-cold", "client": "ess-client", "master": "ess-master"}
 ClusterRef = Annotated[str, typer.Argument(help="Name or id of the cluster.", autocompletion=cluster_names)]
 Gate = Annotated[
     list[str] | None,
@@ -50,6 +51,11 @@ def policy_body(
         "by_hand": by_hand,
         "host_command": shlex.split(host_command or ""),
     }
+
+
+def types_of(text: str) -> str:
+    """Return node types in the words of CSS. People also say `data` or `master`. The server checks them."""
+    return ",".join(ROLES.get(word, word) for word in map(spelled, listed(text)))
 
 
 def gates_of(words: Sequence[str]) -> dict[str, str]:

@@ -221,8 +221,9 @@ def _others(zones: frozenset[str]) -> str:
 
 
 def _none_there(request: MigrateRequest, zones: frozenset[str]) -> UsageError:
+    node = "node" if request.inst_type == ALL else f"{request.inst_type} node"
     return UsageError(
-        f"no {request.inst_type} node is in {request.source}",
+        f"no {node} is in zone {request.source}",
         field="source_az",
         value=request.source,
         remedy=f"choose from {', '.join(sorted(zones))}" if zones else "the cluster has no such nodes",
