@@ -18,6 +18,6 @@ def test_a_snapshot_is_taken_listed_and_deleted(books) -> None:
     assert " UTC" in books("snapshot", "list", "books")[1]
     assert [books("snapshot", "delete", "books", "before")[0] for _ in range(2)] == [0, 4]
     assert books("snapshot", "create", "books", "--name", "Before")[0] == 2
-    code, _, err = books("snapshot", "create", "books", "--indices", "data*, logs-*")
+    code, _, err = books("snapshot", "create", "books", "--name", "nothing", "--indices", "data*, logs-*")
     assert (code, "no index matches data*,logs-*" in err) == (2, True)
     assert books("snapshot", "create", "films")[0] == 4
