@@ -5,20 +5,33 @@ from __future__ import annotations
 import pytest
 
 from shardlift.model import Strategy
+from shardlift.planning.recovery_rate import RECOVERY_LIMIT
 from shardlift.simulator.parts import MIB
 from tests.worlds import Lab
 
 VIRTUAL_TIME = True
 
 
-async def test_after_a_bulk_load_the_first_node_waits_for_its_leases(lab: Lab) -> None:
-    lab.world.load_at_once("index-0")
+async def test_copies_that_are_sent_faster_than_the_wait_delay_no_node(lab: Lab) -> None:
+    lab.world.load_at_once("index-0", renewed_after_s=1e6)
     task = await lab.submit(Strategy.IN_PLACE)
     await lab.finish(task)
+    rows = [row for row in (await lab.task(task)).steps if row.order == 4]
+    assert [row.evidence.get("leases_waited_s") for row in rows] == [None] * 3
+    assert rows[0].evidence["rebuilt_copies"], "the journal says what it has cost"
+
+
+async def test_after_a_bulk_load_the_first_node_waits_for_its_leases(lab: Lab) -> None:
+    lab.world.persistent[RECOVERY_LIMIT] = "2mb"
+    lab.world.load_at_once("index-0")
+    task = await lab.submit(Strategy.IN_PLACE)
+    await lab.drive()
+    await lab.assert_success(task.id, persistent={RECOVERY_LIMIT: "2mb"})
     assert sum(lab.copied.values()) < MIB, "replicas catch up from their own disk"
 
 
 async def test_shardlift_waits_for_a_limited_time_if_writes_go_on(lab: Lab) -> None:
+    lab.world.persistent[RECOVERY_LIMIT] = "2mb"
     lab.world.load_at_once("index-0", renewed_after_s=1e6)
     task = await lab.submit(Strategy.IN_PLACE)
     now = await lab.crash_at("begun", task.total[2], 0)
@@ -33,6 +46,7 @@ async def test_shardlift_waits_for_a_limited_time_if_writes_go_on(lab: Lab) -> N
 
 @pytest.mark.lab(retention_lease_timeout_s=0)
 async def test_without_the_wait_the_engine_copies_files(lab: Lab) -> None:
+    lab.world.persistent[RECOVERY_LIMIT] = "2mb"
     lab.world.load_at_once("index-0")
     task = await lab.submit(Strategy.IN_PLACE)
     await lab.crash_at("begun", task.total[2], 0)

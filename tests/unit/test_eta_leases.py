@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from shardlift.execution.retention_leases import behind_again
 from shardlift.model import RetainedCopy, Task
+from shardlift.planning.lease_wait import behind_again
 from tests.eta_tasks import NODE_S, NODES, ORDERS, eta_s, task_after, with_row
 
 HOLD = 4
@@ -60,4 +60,4 @@ def retained(behind: int, *, docs: int = 1_000_000) -> tuple[RetainedCopy, ...]:
     ],
 )
 def test_whether_later_nodes_will_wait(looks: list[tuple[float, tuple[RetainedCopy, ...]]], *, again: bool) -> None:
-    assert behind_again(looks) is again
+    assert behind_again(looks, 40 << 20) is again

@@ -7,7 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shardlift.engine import calls, parse
-from shardlift.model import RetainedCopy
+from shardlift.model import ClusterSettings, Recovery, RetainedCopy
+from shardlift.planning.lease_wait import copy_rate, wait_pays
+from shardlift.planning.recovery_rate import RECOVERY_LIMIT
+from shardlift.simulator.parts import MIB
 
 
 @given(st.integers(0, 10**9), st.integers(0, 10**9))
@@ -19,17 +22,35 @@ def test_a_copy_keeps_its_lease_with_a_margin(docs: int, behind: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("docs", "behind", "size_bytes", "small"),
+    ("docs", "behind", "size_bytes", "bytes_per_s", "pays"),
     [
-        (100, 3000, 50_000, True),
-        (5000, 5000, 208, False),  # written within the last 10 s
-        (0, 5000, 208, False),  # and not refreshed
-        (10, 10, 4_000_000, False),
-        (0, 10, 208, True),
+        (5000, 5000, 200_000, 40 * MIB, False),
+        (10**5, 10**5, 500 * MIB, 40 * MIB, False),
+        (10**5, 10**5, 700 * MIB, 40 * MIB, True),
+        (10**5, 10**5, 100 * MIB, 4 * MIB, True),
+        (10**5, 10, 700 * MIB, 40 * MIB, False),  # it keeps its lease
+        (10**6, 10**6, 208, 40 * MIB, True),  # written within the last 10 s
+        (0, 10**6, 208, 40 * MIB, True),  # and not refreshed
     ],
 )
-def test_shardlift_does_not_wait_for_a_small_copy(docs: int, behind: int, size_bytes: int, small: bool) -> None:
-    assert RetainedCopy("index", 0, docs, behind, size_bytes).small is small
+def test_a_wait_pays_if_the_copy_would_take_long(docs, behind, size_bytes, bytes_per_s, pays) -> None:
+    assert wait_pays([RetainedCopy("index", 0, docs, behind, size_bytes)], bytes_per_s) is pays
+
+
+@pytest.mark.parametrize(
+    ("limit", "copied", "mib_per_s"),
+    [
+        (None, [], 40),
+        ("5mb", [], 5),
+        ("200mb", [(100 * MIB, 10_000), (200 * MIB, 5000)], 20),
+        ("5mb", [(100 * MIB, 1000)], 5),  # the limit was higher then
+        (None, [(1000, 500), (100 * MIB, 0)], 40),
+    ],
+)
+def test_the_rate_is_the_measured_one_up_to_the_limit(limit, copied, mib_per_s) -> None:
+    settings = ClusterSettings(defaults={RECOVERY_LIMIT: limit} if limit else {})
+    seen = [Recovery("index", 0, "a", "b", 1, size, done=True, took_ms=took_ms) for size, took_ms in copied]
+    assert copy_rate(settings, seen) == mib_per_s * MIB
 
 
 def _copy(leases: dict[str, int], checkpoint: int = 4994) -> dict[str, object]:

@@ -49,7 +49,10 @@ IDENTITY = Call("GET", "/_cluster/state/master_node", {"local": "true", "filter_
 _COPY = "routing_table.indices.*.shards.*."
 _COPY_FIELDS = ("primary", "state", "node", "relocating_node", "unassigned_info.reason", "searchOnly")
 _RECOVERY = "*.shards."
-_RECOVERY_FIELDS = ("id", "type", "stage", "start_time_in_millis", "source.name", "target.name", "index.size")
+_RECOVERY_FIELDS = (
+    "id", "type", "stage", "start_time_in_millis", "source.name", "target.name", "index.size",
+    "index.total_time_in_millis",
+)  # fmt: skip
 _MEMBER_FIELDS = ("name", "ephemeral_id", "transport_address")
 # With its plugins a node also lists its dozens of modules, each with a description. So we name the fields.
 _NODE_FIELDS = (
@@ -205,7 +208,7 @@ def retained(node: str) -> Call:
     )
 
 
-def health(*, wait_stable: bool, wait_status: Health | None, timeout_s: float) -> Call:
+def health(*, wait_stable: bool, wait_status: Health | None, timeout_s: float, wait_nodes: int = 0) -> Call:
     """When the wait times out, the engine still answers: with 408 or 200, and `timed_out` in both cases."""
     params: dict[str, str] = {}
     if wait_stable:
@@ -216,6 +219,8 @@ def health(*, wait_stable: bool, wait_status: Health | None, timeout_s: float) -
         }
     if wait_status is not None:
         params["wait_for_status"] = str(wait_status)
+    if wait_nodes:
+        params["wait_for_nodes"] = f">={wait_nodes}"
     return Call("GET", "/_cluster/health", params, answers=frozenset({408}), wait_s=timeout_s, master=True)
 
 

@@ -594,6 +594,7 @@ def _recovery(index: str, entry: Json) -> Recovery:
         started_at_ms=entry["start_time_in_millis"],
         bytes=entry["index"]["size"]["recovered_in_bytes"],
         done=entry["stage"] == "DONE",
+        took_ms=entry["index"].get("total_time_in_millis", 0),
     )
 
 

@@ -15,8 +15,6 @@ from shardlift.model.image import EngineKind, Version
 from shardlift.model.readiness import Readiness
 
 _LEASE_SHARE = 0.05
-_SMALL_BYTES = 2**20
-_SMALL_DOCS = 1000
 
 
 class Health(StrEnum):
@@ -400,19 +398,13 @@ class RetainedCopy:
         """
         return self.behind > self.docs * _LEASE_SHARE
 
-    @property
-    def small(self) -> bool:
-        """Not worth a wait: one that is written all over each half minute would always be behind.
-
-        By bytes and documents, since the engine looks at the size of files each 10 s only; before a refresh it knows of
-        no documents either.
-        """
-        return self.bytes < _SMALL_BYTES and (self.docs or self.behind) < _SMALL_DOCS
-
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """One finished or running peer recovery, from the engine's own recovery API. `bytes` were sent over the wire."""
+    """One finished or running peer recovery, from the engine's own recovery API.
+
+    `bytes` were sent over the wire, within `took_ms`; 0 if that is unknown.
+    """
 
     index: str
     shard: int
@@ -421,6 +413,7 @@ class Recovery:
     started_at_ms: int
     bytes: int
     done: bool
+    took_ms: int = 0
 
     @property
     def key(self) -> str:
