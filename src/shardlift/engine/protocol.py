@@ -124,11 +124,13 @@ class Engine(Protocol):
         *,
         wait_stable: bool = False,
         wait_status: Health | None = None,
+        wait_nodes: int = 0,
         timeout_s: float = 0,
     ) -> HealthSeen:
         """Return the cluster health. The engine waits for it up to `timeout_s` before it answers.
 
         `wait_stable`: until the cluster is stable: no shard relocates or initializes, and no cluster task is queued.
+        `wait_nodes`: until it has at least so many nodes.
         """
 
     async def shards(self) -> tuple[ShardCopy, ...]:

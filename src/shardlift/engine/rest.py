@@ -171,9 +171,12 @@ class RestEngine(Engine):
         *,
         wait_stable: bool = False,
         wait_status: Health | None = None,
+        wait_nodes: int = 0,
         timeout_s: float = 0,
     ) -> HealthSeen:
-        call = calls.health(wait_stable=wait_stable, wait_status=wait_status, timeout_s=timeout_s)
+        call = calls.health(
+            wait_stable=wait_stable, wait_status=wait_status, wait_nodes=wait_nodes, timeout_s=timeout_s
+        )
         return await self._ask(call, parse.health)
 
     async def shards(self) -> tuple[ShardCopy, ...]:

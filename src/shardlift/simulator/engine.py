@@ -105,7 +105,7 @@ class SimEngine(Engine):
             return world.nodes[node].stray and world.nodes[node].awake
 
     async def health(
-        self, *, wait_stable: bool = False, wait_status: Health | None = None, timeout_s: float = 0
+        self, *, wait_stable: bool = False, wait_status: Health | None = None, wait_nodes: int = 0, timeout_s: float = 0
     ) -> HealthSeen:
         """Sleep from event to event until the cluster has the wanted state, for at most `timeout_s`."""
         await self._interceptor.before("health", "", effect=False)
@@ -113,9 +113,8 @@ class SimEngine(Engine):
         while True:  # ends by the clock
             world = self._answering()
             health = _health(world, timed_out=False)
-            wants = (wait_stable and not health.stable) or (
-                wait_status is not None and health.status is not wait_status
-            )
+            wants = (wait_stable and not health.stable) or wait_status not in {None, health.status}
+            wants = wants or health.nodes < wait_nodes
             left_s = until_s - clock.elapsed_s()
             if not wants or left_s <= 0:
                 break

@@ -19,6 +19,7 @@ from shardlift.execution.context import (
 )
 from shardlift.execution.danger import danger
 from shardlift.execution.host_work.by_others import ByOthers, arrival, has_stopped, members_of
+from shardlift.execution.joining import JOIN_PAUSE_S, another_joins
 from shardlift.model import ALLOCATION_ENABLE, NodeSeen, SubStep, Wait, WaitKind, paused
 from shardlift.planning.by_hand import instruction, replacement_instruction, restart_instruction
 from shardlift.printed import named
@@ -52,7 +53,8 @@ class ByHand(ByOthers):
     async def start(self, ctx: StepContext) -> Outcome:
         """If the old version runs again, for example after a reboot of the host, the person has to stop it again."""
         todo, watch = str(ctx.evidence_of(SubStep.NODE_SHUTDOWN).get("todo") or _todo(ctx, None)), _Watch(ctx)
-        async for _ in ctx.rounds(math.inf):
+        async for _ in ctx.rounds(math.inf, pause_last_s=JOIN_PAUSE_S):
+            members = None
             async with _asking(ctx, _respect_abort):
                 members = await members_of(ctx)
                 member = None if members is None else members.get(ctx.node.name)
@@ -71,6 +73,7 @@ class ByHand(ByOthers):
                     await _ask(ctx, f"you: {why}", "")
                 else:
                     await _ask(ctx, f"{named(ctx.node.name)} to come back as {ctx.image.reference}", todo)
+            await another_joins(ctx, members)
         raise AssertionError("such a wait has no end")
 
 

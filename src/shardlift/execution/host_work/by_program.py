@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from shardlift.errors import SameNameError
 from shardlift.execution.context import Outcome, StepContext, StepFailedError
 from shardlift.execution.host_work.by_others import ByOthers, arrival, has_stopped, members_of
+from shardlift.execution.joining import JOIN_PAUSE_S, another_joins
 from shardlift.home import home_id
 from shardlift.model import NodeSeen
 from shardlift.printed import named
@@ -52,10 +53,12 @@ class ByProgram(ByOthers):
 
     async def start(self, ctx: StepContext) -> Outcome:
         evidence, limit_s, member = await _run(ctx, "start"), ctx.settings.boot_timeout_s, None
-        async for _ in ctx.rounds(limit_s):
-            member = (await _members(ctx) or {}).get(ctx.node.name)
+        async for _ in ctx.rounds(limit_s, pause_last_s=JOIN_PAUSE_S):
+            members = await _members(ctx)
+            member = (members or {}).get(ctx.node.name)
             if back := await arrival(ctx, member):
                 return Outcome(back.desc, evidence)
+            await another_joins(ctx, members)
         state = "did not come back" if member is None else f"came back as {member.engine} {member.version}"
         raise StepFailedError(
             f"your program has started the node, but it {state} within {limit_s:.0f} s",

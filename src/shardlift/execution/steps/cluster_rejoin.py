@@ -9,6 +9,7 @@ from shardlift.errors import EngineError, HookError
 from shardlift.execution.astray import astray
 from shardlift.execution.context import READING_REST, Outcome, StepContext, StepFailedError, SuspendedError
 from shardlift.execution.ended import engine_ended
+from shardlift.execution.joining import JOIN_PAUSE_S, another_joins
 from shardlift.execution.undo_log import VOTING
 from shardlift.hosts.protocol import Owner
 from shardlift.model import (
@@ -106,15 +107,16 @@ async def _joined(ctx: StepContext) -> NodeSeen:
     await ctx.report({"waiting_for": "the node to join the cluster"})
     seen: NodeSeen | None = None
     members: dict[str, NodeSeen] = {}
-    async for _ in ctx.rounds(ctx.settings.rejoin_timeout_s):
+    async for _ in ctx.rounds(ctx.settings.rejoin_timeout_s, pause_last_s=JOIN_PAUSE_S):
         try:
             members = {member.name: member for member in await ctx.engine.nodes()}
         except EngineError:
-            continue  # the next round tries again
+            await another_joins(ctx, None)
+            continue
         seen = members.get(ctx.node.name)
         if seen is not None and seen.ephemeral_id != old:
             break
-        if await ctx.hosts.process(ctx.node) is None:
+        if not await another_joins(ctx, members) and await ctx.hosts.process(ctx.node) is None:
             what = "the engine process ended before it joined the cluster"
             remedy = "fix the cause that the log names, start the node, then retry"
             raise await engine_ended(ctx, ctx.node, what, remedy=remedy)
