@@ -237,6 +237,13 @@ class Settings(BaseSettings):
         description="how many accepted changes the audit log keeps for each project; it keeps as many refused ones",
     )
     audit_days: int = Field(default=400, ge=1, description="for how many days the audit log keeps its records")
+    task_days: int = Field(
+        default=0,
+        ge=0,
+        le=100_000,
+        description="for how many days a server keeps tasks that have ended, besides the newest of each cluster; "
+        "0 for ever",
+    )
     audit_file: str = Field(default="", description="file that gets each record of the audit log as a line of JSON")
     audit_syslog: str = Field(
         default="",

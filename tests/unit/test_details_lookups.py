@@ -11,23 +11,30 @@ from sqlalchemy import event
 from shardlift.model import TaskKind
 from shardlift.store.sqlite import open_database
 from shardlift.store.store import _PAGE, _TOTAL, Store
+from tests.samples import START, make_task
+from tests.worlds import NEW, make_cluster
 
 
 async def test_no_query_of_a_poll_reads_a_whole_table(tmp_path: Path) -> None:
-    path = tmp_path / "empty.db"
+    path = tmp_path / "one.db"
     values = {"project": "p", "cluster": "c", "kind": "UPGRADING", "start": 1, "limit": 10}
     sent: list[tuple[str, Any]] = [(_PAGE, values), (_TOTAL, values)]
     async with open_database(path) as database:
+        store, cluster = Store(database), make_cluster("p" * 32, 3, ("a",))
+        task = make_task(cluster, NEW)
+        await store.add_project(cluster.project_id, "one", START)
+        await store.add_cluster(cluster)
+        await store.add_task(task)
         event.listen(
             database._engine.sync_engine,
             "before_cursor_execute",
             lambda _connection, _cursor, statement, values, _context, _many: sent.append((statement, values)),
         )
-        store = Store(database)
         assert await store.revisions("project", "cluster", TaskKind.UPGRADING, 1, 10) is None
-        assert await store.known_tasks(["a", "b"]) == ()
-        assert await store.newest_tasks(["a", "b"]) == {}
-    assert len(sent) == 6
+        assert len(await store.known_tasks([task.id, "b"])) == 1
+        await store.request(task.id, paused=True)  # so the next reading asks for changed sub-steps
+        assert list(await store.newest_tasks([cluster.id, "b"])) == [cluster.id]
+    assert len(sent) == 7
     with sqlite3.connect(path) as connection:
         for statement, values in sent:
             steps = [row[3] for row in connection.execute(f"EXPLAIN QUERY PLAN {statement}", values)]

@@ -14,10 +14,10 @@ from alembic.migration import MigrationContext
 from sqlalchemy import create_engine, select
 
 from shardlift.errors import BusyError, NotFoundError, UsageError
-from shardlift.model import HookKind, SnapshotSettings, Strategy, TrafficHook, Wait, WaitKind
+from shardlift.model import HookKind, SnapshotSettings, StepStatus, Strategy, TaskStatus, TrafficHook, Wait, WaitKind
 from shardlift.settings import Settings
 from shardlift.store import postgresql
-from shardlift.store.changes import Wanted, changed_task, look
+from shardlift.store.changes import Wanted, look
 from shardlift.store.codec import wait_to_text
 from shardlift.store.database import StoreError
 from shardlift.store.encryption import Encryption
@@ -27,10 +27,11 @@ from shardlift.store.keys import token_digest
 from shardlift.store.sessions import SessionRow, SessionStore
 from shardlift.store.snapshots import Note, SnapshotStore
 from shardlift.store.sqlite import open_database
-from shardlift.store.store import begin_removal, require_idle, set_created
+from shardlift.store.store import Store, begin_removal, require_idle, set_created
 from shardlift.store.tables import metadata, project
 from tests.postgresql import url_of
-from tests.worlds import Lab, open_lab
+from tests.samples import START, make_task
+from tests.worlds import NEW, Lab, make_cluster, open_lab
 
 
 @pytest.mark.databases
@@ -149,9 +150,25 @@ async def test_waiting_clients_read_only_what_has_changed(lab: Lab) -> None:
     lease = await lab.service.leases.claim(lab.cluster.id)
     assert lease is not None
     await Journal(database, lease).begin_step(task.id, task.total[1], 0, lab.clock.now())
-    changed = await changed_task(database, task)
-    assert changed == await lab.service.store.task(task.id)
-    assert changed != task
+    changed = await lab.service.store.task(task.id)
+    assert (changed,) == await lab.service.store.running_tasks(lab.cluster.id)
+    assert [(new.node, new.order) for old, new in zip(task.steps, changed.steps, strict=True) if old is not new] == [
+        (task.total[1], 0)
+    ]
+
+
+@pytest.mark.databases
+async def test_readers_see_that_a_retry_begins_the_other_nodes_of_the_batch_again(lab: Lab) -> None:
+    store, task, now = lab.service.store, await lab.submit(), lab.clock.now()
+    lease = await lab.service.leases.claim(lab.cluster.id)
+    assert lease is not None
+    journal = Journal(store.database, lease)
+    for name, status in zip(task.total, (StepStatus.SUCCESS, StepStatus.FAILED), strict=False):
+        await journal.end_step(task.id, name, 0, status=status, desc="", evidence={}, at=now)
+    await journal.end_task(task.id, TaskStatus.FAILED, "", now)
+    await store.task(task.id)
+    await store.request_retry(task.id)
+    assert {row.status for row in (await store.task(task.id)).steps} == {StepStatus.WAITING}
 
 
 @pytest.mark.databases
@@ -220,3 +237,30 @@ async def test_the_first_project_is_made_only_once(lab: Lab) -> None:
     with pytest.raises(NotFoundError, match="no agency"):
         await lab.service.agencies.delete(project_id, "css")
     assert (await lab.service.audit.verify()).problem == ""
+
+
+async def test_the_file_shrinks_after_a_cluster_with_a_long_history_has_gone(fast_home: Path) -> None:
+    file, cluster = fast_home / "shardlift.db", make_cluster("p" * 32, 20, ("a",))
+    async with open_database(file) as database:
+        store = Store(database)
+        await store.add_project(cluster.project_id, "one", START)
+        await store.add_cluster(cluster)
+        for _ in range(25):
+            await store.add_task(make_task(cluster, NEW, status=TaskStatus.SUCCESS, ended_at=START))
+    full = file.stat().st_size
+    async with open_database(file) as database:
+        await Store(database).remove_cluster(cluster.id)
+    assert file.stat().st_size < full / 4
+
+
+async def test_the_writers_of_one_process_take_turns(fast_home: Path) -> None:
+    order: list[int] = []
+    async with open_database(fast_home / "shardlift.db") as database:
+
+        async def write(number: int) -> None:
+            async with database.write():
+                order.append(number)
+                await asyncio.sleep(0.002)
+
+        await asyncio.gather(*map(write, range(30)))
+    assert order == list(range(30))

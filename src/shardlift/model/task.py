@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
+from functools import cached_property
 
 from shardlift.model.cluster import Strategy
 from shardlift.model.image import Image
@@ -95,7 +97,7 @@ class StepRow:
         return datetime.fromisoformat(str(done_at)) if done_at else self.end
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Task:
     """One request to act on a cluster, its plan and how far it has come.
 
@@ -136,28 +138,28 @@ class Task:
     bytes_moved_at: datetime | None = None
     steps: tuple[StepRow, ...] = ()
 
-    @property
+    @cached_property
     def total(self) -> tuple[str, ...]:
         return tuple(node.name for node in self.plan.nodes)
 
     @property
     def completed(self) -> tuple[str, ...]:
-        done = self._states()
+        done = self._states
         return tuple(name for name in self.total if done.get(name, (False, False))[0])
 
     @property
     def current(self) -> tuple[str, ...]:
         """Nodes that have begun and are not done. For a finished task that failed: the node it failed at."""
-        begun = self._states()
+        begun = self._states
         return tuple(name for name in self.total if begun.get(name) == (False, True))
 
-    @property
+    @cached_property
     def shown_node(self) -> str | None:
         """The node to look at: one that failed, else the one being worked on, the next one, or the last one done."""
         failed = next((row.node for row in self.steps if row.status is StepStatus.FAILED), None)
         if failed is not None:
             return failed
-        states, total = self._states(), self.total
+        states, total = self._states, self.total
         at = [states.get(name, (False, False)) for name in total]
         current = next((name for name, state in zip(total, at, strict=True) if state == (False, True)), None)
         if current is not None:
@@ -168,7 +170,7 @@ class Task:
             return last or waiting
         return waiting
 
-    @property
+    @cached_property
     def waits(self) -> Wait | None:
         """Return what the task waits for: the wait of its running sub-step, or the one between two nodes."""
         if self.status is not TaskStatus.RUNNING:
@@ -194,15 +196,22 @@ class Task:
         return str(self.between_nodes) if self.between_nodes else None
 
     def steps_of(self, node: str) -> tuple[StepRow, ...]:
-        return tuple(row for row in self.steps if row.node == node)
+        return tuple(self._by_node.get(node, ()))
 
-    def _states(self) -> dict[str, tuple[bool, bool]]:
-        """By node: whether all rows are SUCCESS, and whether any has begun. One pass: there may be 13,000 rows."""
-        out: dict[str, tuple[bool, bool]] = {}
+    @cached_property
+    def _by_node(self) -> Mapping[str, list[StepRow]]:
+        found: dict[str, list[StepRow]] = defaultdict(list)
         for row in self.steps:
-            done, begun = out.get(row.node, (True, False))
-            out[row.node] = (done and row.status is StepStatus.SUCCESS, begun or row.begin is not None)
-        return out
+            found[row.node].append(row)
+        return found
+
+    @cached_property
+    def _states(self) -> Mapping[str, tuple[bool, bool]]:
+        """By node: whether all rows are SUCCESS, and whether any has begun."""
+        return {
+            node: (all(row.status is StepStatus.SUCCESS for row in rows), any(row.begin for row in rows))
+            for node, rows in self._by_node.items()
+        }
 
 
 def partial_account(task: Task, done: Sequence[str], image: Image | None) -> str:

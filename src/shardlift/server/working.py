@@ -6,6 +6,7 @@ import asyncio
 import signal
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
+from datetime import timedelta
 from typing import Any
 
 import structlog
@@ -23,9 +24,11 @@ from shardlift.server.backends import open_home_service
 from shardlift.server.notices import Notices
 from shardlift.service.service import Service
 from shardlift.settings import Settings
+from shardlift.store.history import forget_before, give_space_back
 
 _log = structlog.get_logger(__name__)
 _AGAIN_S = 2.0
+_HISTORY_S = 3600.0
 _Work = Callable[[], Coroutine[Any, Any, None]]
 
 
@@ -38,6 +41,7 @@ async def working(service: Service, observer: Callable[[Event], None] = lambda _
     works = {
         "upgrades": runner.run,
         "messages": _only_here(service, "messages", notices.run),
+        "history": lambda: _end_history(service),
         "audit export": exported.run,  # each process has receivers of its own, such as a file
     }
     works |= {f"site {site}": _for_site(service, site) for site in service.sites or (None,)}
@@ -48,6 +52,16 @@ async def working(service: Service, observer: Callable[[Event], None] = lambda _
         for task in running:
             task.cancel()
         await asyncio.gather(*running, return_exceptions=True)
+
+
+async def _end_history(service: Service) -> None:
+    """Delete old tasks each hour, if the operator wants that."""
+    database, days = service.store.database, service.settings.task_days
+    while days:
+        if count := await forget_before(database, service.clock.now() - timedelta(days=days)):
+            _log.info("old tasks deleted", tasks=count, days=days)
+        await give_space_back(database)
+        await service.clock.sleep(_HISTORY_S)
 
 
 def _for_site(service: Service, site: str | None) -> _Work:

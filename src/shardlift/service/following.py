@@ -13,7 +13,7 @@ from shardlift.clock import Clock
 from shardlift.errors import NotFoundError
 from shardlift.model import Cluster, Task
 from shardlift.service.watching import Watch
-from shardlift.store.changes import Look, Wanted, changed_task
+from shardlift.store.changes import Look, Wanted
 from shardlift.store.database import Database
 from shardlift.store.store import Store
 
@@ -33,7 +33,6 @@ class Follower:
     def __init__(
         self, database: Database, store: Store, clock: Clock, with_turns: Callable[[Task], Awaitable[Task]]
     ) -> None:
-        self._database = database
         self._store = store
         self._with_turns = with_turns
         self._watch = Watch(database, clock)
@@ -82,10 +81,7 @@ class Follower:
             known = self._tasks.get(task_id)
             if known is not None and known.revision >= revision:
                 return known
-            now = await (self._store.task(task_id) if known is None else changed_task(self._database, known))
-            if now is None:
-                raise _gone(task_id)
-            task = await self._with_turns(now)
+            task = await self._with_turns(await self._store.task(task_id))
             self._tasks.put(task_id, task, 1 + len(task.steps))
             return task
 

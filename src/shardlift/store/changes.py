@@ -1,25 +1,21 @@
-"""Read only the parts of tasks that have changed. Each row has the revision of its last change."""
+"""One look at the revisions of tasks, for all clients that wait for a change."""
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import datetime
 
 from sqlalchemy import bindparam, or_, select
 
-from shardlift.model import StepRow, Task
-from shardlift.store.codec import from_row, task_from
 from shardlift.store.database import Database
-from shardlift.store.tables import access_key, cluster, step, task
+from shardlift.store.tables import access_key, cluster, task
 
 # We follow so many tasks of a cluster. Only one runs at a time, so older ones do not change between two looks.
 _NEWEST_MAX = 10
 
 # Built once, because the server runs them after every change of the database.
-_TASK = select(task).where(task.c.id == bindparam("of_task"))
-_STEPS = select(step).where(step.c.task_id == bindparam("of_task"), step.c.revision > bindparam("after"))
 _REVISIONS = select(task.c.id, task.c.revision).where(task.c.id.in_(bindparam("ids", expanding=True)))
 _newer = task.alias("newer")
 _NEWEST = (
@@ -98,15 +94,3 @@ async def look(database: Database, wanted: Collection[Wanted]) -> Look:
             if row.previous_token_sha256 is not None:
                 tokens[row.previous_token_sha256] = row.previous_until
     return Look(wanted, revisions, newest, tokens)
-
-
-async def changed_task(database: Database, before: Task) -> Task | None:
-    """Return the present task, or None if it no longer exists. Reads only sub-steps that changed since `before`."""
-    async with database.read() as connection:
-        row = (await connection.execute(_TASK, {"of_task": before.id})).one_or_none()
-        if row is None:
-            return None
-        values = {"of_task": before.id, "after": before.revision}
-        new = {(one.node, one.order): from_row(StepRow, one) for one in await connection.execute(_STEPS, values)}
-    steps = tuple(new.get((old.node, old.order), old) for old in before.steps) if new else before.steps
-    return replace(task_from(row, ()), steps=steps)

@@ -53,9 +53,11 @@ def cluster_from(row: Row[Any], nodes: Iterable[Node], busy_with: str | None) ->
     return from_row(Cluster, row, version=version, nodes=tuple(nodes), busy_with=busy_with, snapshots=snapshots)
 
 
-def task_from(row: Row[Any], steps: Iterable[StepRow]) -> Task:
-    plan, policy, waits = plan_from(row.plan), policy_from(row.policy), wait_from(row.waiting_for, row.hold_until)
-    return from_row(Task, row, plan=plan, policy=policy, between_nodes=waits, steps=tuple(steps))
+def task_from(row: Row[Any], steps: tuple[StepRow, ...], plan: Plan | None = None) -> Task:
+    """Return the task. `plan`: its plan, if the caller has read it before."""
+    plan = plan or plan_from(row.plan)
+    policy, waits = policy_from(row.policy), wait_from(row.waiting_for, row.hold_until)
+    return replace(from_row(Task, row, plan=plan, policy=policy, between_nodes=waits), steps=steps)
 
 
 def wait_to_text(waits: Wait | None) -> str | None:

@@ -84,6 +84,10 @@ class Database(ABC):
     async def purge(self) -> None:
         """Rewrite the files, so that free pages have no deleted or overwritten data any more."""
 
+    async def shrink(self) -> None:
+        """Give free space back to the file system, if there is much. PostgreSQL's own vacuum looks after that."""
+        return
+
     @asynccontextmanager
     async def only_one(self, name: str) -> AsyncIterator[None]:
         """Wait until no other process is in the block of this name. Raises StoreError in it if that may have changed.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -30,6 +30,7 @@ from shardlift.store.sqlite_schema import (
 from shardlift.store.synchronous import OpenGate, SynchronousConnection
 
 _LOOK_TIMEOUT_S = 0.1
+_FREE_PAGES_MIN = 256  # 1 MiB
 _WRITE = "shardlift_write"
 # Remedies by words of SQLite's error messages. The first match counts.
 _REMEDIES = (
@@ -51,6 +52,8 @@ class SqliteDatabase(Database):
     def __init__(self, engine: AsyncEngine, path: Path) -> None:
         super().__init__(engine)
         self._path = path
+        # SQLite's own wait for the lock has no order, so one of many writers could wait until it fails.
+        self._turn = asyncio.Lock()
         # Only reads, in the thread of the event loop: a lookup takes microseconds, another thread costs a hundred.
         self._watch = sqlite3.connect(path, isolation_level=None, timeout=_LOOK_TIMEOUT_S)
         self._watch.execute("PRAGMA query_only=ON")
@@ -66,7 +69,7 @@ class SqliteDatabase(Database):
     async def write(self, *, alone: bool = True, urgent: bool = False) -> AsyncIterator[AsyncConnection]:
         del alone, urgent  # they all are
         with _StoreErrors():
-            async with self._engine.connect() as plain:
+            async with self._turn, self._engine.connect() as plain:
                 connection = await plain.execution_options(**{_WRITE: True})
                 async with connection.begin():
                     yield connection
@@ -88,6 +91,13 @@ class SqliteDatabase(Database):
         with _StoreErrors():
             await asyncio.to_thread(_purge, self._path)
         await asyncio.to_thread(forget_copies, self._path)
+
+    async def shrink(self) -> None:
+        ((free, pages),) = await self.lookup("SELECT * FROM pragma_freelist_count, pragma_page_count", {})
+        if free >= _FREE_PAGES_MIN and 2 * free > pages:
+            async with self._turn:
+                with suppress(StoreError), _StoreErrors():  # others use it, or the disk is full: another time
+                    await asyncio.to_thread(_purge, self._path)
 
     async def close(self) -> None:
         self._watch.close()

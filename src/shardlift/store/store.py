@@ -17,7 +17,6 @@ from shardlift.model import (
     ClusterStatus,
     Node,
     Policy,
-    StepRow,
     StepStatus,
     SubStep,
     Task,
@@ -33,12 +32,13 @@ from shardlift.store.codec import (
     policy_from,
     policy_to_json,
     spare_from,
-    task_from,
     to_row,
 )
 from shardlift.store.database import Database
+from shardlift.store.history import give_space_back
 from shardlift.store.leases import SPARE, TURNS, turn_time
 from shardlift.store.tables import cluster, node, project, route, setting_change, step, task
+from shardlift.store.task_reader import TaskReader, whole
 
 # An upgrade changes the image, and a newer task of the same kind has done the same work.
 _LATER = task.alias()
@@ -69,7 +69,11 @@ _RESET_BATCH = (
             )
         ),
     )
-    .values(status=str(StepStatus.WAITING), end=None)
+    .values(
+        status=str(StepStatus.WAITING),
+        end=None,
+        revision=select(task.c.revision).where(task.c.id == bindparam("of_task")).scalar_subquery(),
+    )
 )
 
 
@@ -89,6 +93,7 @@ class Store:
 
     def __init__(self, database: Database) -> None:
         self.database = database
+        self._reader = TaskReader()
 
     # projects
 
@@ -173,6 +178,7 @@ class Store:
     async def remove_cluster(self, cluster_id: str) -> None:
         async with self.database.write() as connection:
             await connection.execute(delete(cluster).where(cluster.c.id == cluster_id))
+        await give_space_back(self.database)
 
     async def addresses(self) -> frozenset[str]:
         """Return the addresses of all nodes of all clusters."""
@@ -214,7 +220,7 @@ class Store:
             total = await connection.scalar(select(func.count()).select_from(task).where(*where))
             query = select(task).where(*where).order_by(task.c.sequence.desc()).offset(start - 1).limit(limit)
             rows = (await connection.execute(query)).all()
-            return total or 0, await _with_steps(connection, rows)
+            return total or 0, await self._reader.of_rows(connection, rows)
 
     async def revisions(
         self, project_id: str, cluster_id: str, kind: TaskKind, start: int, limit: int
@@ -248,13 +254,15 @@ class Store:
         return await self._selected((task.c.status == str(TaskStatus.RUNNING)) | (task.c.ended_at >= since))
 
     async def running_tasks(self, cluster_id: str) -> tuple[Task, ...]:
-        """Return the running tasks. The schema allows at most one."""
-        return await self._selected(task.c.cluster_id == cluster_id, task.c.status == str(TaskStatus.RUNNING))
+        """Return the running tasks. The schema allows at most one. An executor acts on it, so none is from memory."""
+        query = select(task).where(task.c.cluster_id == cluster_id, task.c.status == str(TaskStatus.RUNNING))
+        async with self.database.read() as connection:
+            return await whole(connection, (await connection.execute(query)).all())
 
     async def _selected(self, *where: ColumnElement[bool], brief: bool = False) -> tuple[Task, ...]:
         async with self.database.read() as connection:
             rows = (await connection.execute(select(task).where(*where))).all()
-            return await _with_steps(connection, rows, brief=brief)
+            return await self._reader.of_rows(connection, rows, brief=brief)
 
     async def task(self, task_id: str, project_id: str | None = None) -> Task:
         """Return the task. Raises the same NotFoundError for a missing task and for one of another project."""
@@ -425,17 +433,6 @@ async def _with_nodes(connection: AsyncConnection, rows: Sequence[Row[Any]]) -> 
     )
     busy = {row.cluster_id: row.kind for row in await connection.execute(running)}
     return tuple(cluster_from(row, members[row.id], busy.get(row.id)) for row in rows)
-
-
-async def _with_steps(
-    connection: AsyncConnection, rows: Sequence[Row[Any]], *, brief: bool = False
-) -> tuple[Task, ...]:
-    steps: dict[str, list[StepRow]] = defaultdict(list)
-    wanted = [row.id for row in rows if not (brief and row.status == str(TaskStatus.SUCCESS))]
-    query = select(step).where(step.c.task_id.in_(wanted)).order_by(step.c.position)
-    for row in await connection.execute(query):
-        steps[row.task_id].append(from_row(StepRow, row))
-    return tuple(task_from(row, steps[row.id]) for row in rows)
 
 
 _REMOVING = "someone has started to delete it"
