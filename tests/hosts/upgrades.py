@@ -29,7 +29,7 @@ from tests.quick_start import command
 UPGRADE_S = 1500
 _TIDY_S = 120
 # All that the agent may leave behind: nothing.
-_LEFT = "sudo find /run/shardlift-host /var/lib/shardlift* /etc/systemd/system -path '*shardlift*' 2>/dev/null; true"
+_LEFT = "sudo find /run/shardlift* /var/lib/shardlift* /etc/systemd/system -path '*shardlift*' 2>/dev/null; true"
 _OWN = "sudo sh -c 'cd /etc/{0} && find certs jvm.options.d {0}.yml -type f | sort | xargs sha256sum'"
 # The node gets its package from dnf instead of apt, and keeps its data and its configuration.
 _AS_RPM = """

@@ -228,6 +228,25 @@ async def test_a_rehearsal_says_whether_the_node_would_start(agent, host):
     assert "rehearsal" not in host.run("h1", "sudo ls -R /etc/opensearch /var/lib/opensearch /run/systemd/system")
 
 
+async def test_a_rehearsal_counts_until_a_file_changes(agent, host):
+    async def started_at() -> str:
+        """Rehearse as a check does, and return when the newest copy had started."""
+        await agent.stage(PACKAGE, NEW)
+        assert cause(await agent.rehearse(UNIT, PACKAGE, NEW, await options(agent, NEW))) is None
+        await agent.tidy("no-task")
+        return host.run("h1", f"stat -c %y /run/shardlift-rehearsed-{UNIT}")
+
+    host.run("h1", "sudo rm -f /etc/opensearch/opensearch.keystore")
+    first = await started_at()
+    assert await started_at() == first
+    wrong = "/etc/opensearch/jvm.options.d/wrong.options"
+    host.run("h1", f"echo -XX:+UseConcMarkSweepGC | sudo -u opensearch tee {wrong}")
+    await agent.stage(PACKAGE, NEW)
+    assert (await agent.rehearse(UNIT, PACKAGE, NEW, await options(agent, NEW))).starts is False
+    host.run("h1", f"sudo rm {wrong}")
+    await agent.tidy("task-1")
+
+
 async def test_a_rehearsal_meets_the_sandbox_of_the_new_package(agent, host):
     """From 3.0 on, the unit lets a node write only to a few folders. The old unit allows all."""
     move = "sudo install -d -o opensearch {0} && sudo sed -i 's,data: [^,]*,data: {0},' /etc/opensearch/opensearch.yml"

@@ -357,6 +357,7 @@ tidy() {
     for unit in $(ls "$task" 2>/dev/null | grep '\.service$'); do
         need_complete
         guard_off
+        rm -f "$REHEARSED-$unit"
         test ! -e "$task/$unit/settled" || { unsettle && continue; }
         test -s "$task/$unit/proposed" || test -e "$task/$unit/unpacked" || continue
         describe

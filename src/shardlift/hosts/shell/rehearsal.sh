@@ -8,6 +8,8 @@
 # node, so nothing may run as root with them. Units that share a network also share their private /tmp.
 REHEARSAL=$STATE/rehearsal
 REHEARSAL_SECONDS=240 REHEARSAL_MIB=512 # the heap; the whole copy may use three times as much
+# With the name of a unit: the digest of all that its last good rehearsal depended on. It counts for a day.
+REHEARSED=/run/shardlift-rehearsed REHEARSED_MINUTES=1440
 
 rehearsed() { # yes|no|unknown CAUSE: the answer
     put starts "$1"
@@ -55,11 +57,33 @@ rehearse() {
     check_rights
     chown "$user:$group" "$REHEARSAL/data" "$REHEARSAL/data/logs"
     ip -o address show scope global >"$REHEARSAL/addresses"
+    inputs=$(rehearsal_inputs 2>&1 | sha256sum)
+    ! is_rehearsed || rehearsed yes ''
+    rm -f "$REHEARSED-$unit"
     copied_node >"$REHEARSAL/node"
     copied_unit >"/run/systemd/system/$copy"
     network_unit >"/run/systemd/system/$network"
     systemctl start "$copy" 2>/dev/null # what it prints says more
     watch_rehearsal
+}
+
+is_rehearsed() {
+    test -n "$(find "$REHEARSED-$unit" -mmin -$REHEARSED_MINUTES 2>/dev/null)" &&
+        test "$(cat "$REHEARSED-$unit")" = "$inputs"
+}
+
+rehearsal_inputs() { # print what decides whether the copy starts; a file's time of change covers content and rights
+    printf '%s\n' "$package $version $data" "$service"
+    sha256sum <"$0" && sha256sum <"$REHEARSAL/replacements.tar"
+    find "$PACKAGES" -name "$package-$version.*" -printf '%f %s\n' | sort
+    case $kind in rpm*) rpm -qa | sort ;; *) dpkg-query -W || rpm -qa | sort ;; esac
+    # shellcheck disable=SC2046 # several names
+    as_engine find -L "$conf" "$home/bin" "$home/lib" "$home/modules" "$home/plugins" "$home/jdk/release" \
+        $(show EnvironmentFiles | sed -n 's/^\(\/[^ ]*\).*/\1/p') $(setting "${prefix}_KEYSTORE_PASSPHRASE_FILE") \
+        $(setting "${prefix}_JAVA_HOME") $(setting JAVA_HOME) -printf '%p %C@\n' | sort
+    systemctl show-environment
+    awk '{ print $2, $4 }' "$REHEARSAL/addresses"
+    cat /proc/sys/vm/max_map_count "$REHEARSAL/readonly"
 }
 
 unpack_for_rehearsal() {
@@ -242,6 +266,7 @@ watch_rehearsal() { # until two ports listen and one answers; the transport port
     case $answer in *' 500 '*) rehearsed no "the node answers every request with $answer" ;; esac
     check_copied_heap
     check_copied_certificates
+    printf '%s\n' "$inputs" >"$REHEARSED-$unit"
     rehearsed yes ''
 }
 
