@@ -35,6 +35,15 @@ def test_a_command_that_asks_a_server_imports_no_slow_library(monkeypatch):
         assert loaded & (SLOW | {"shardlift.service"}) == set()
 
 
+def test_a_command_without_a_server_loads_only_the_routes_that_it_calls(fast_home, monkeypatch):
+    monkeypatch.setenv("SHARDLIFT_HOME", str(fast_home))
+    modules_of("cluster", "list", "--json")  # it makes the database
+    loaded = modules_of("cluster", "list", "--json")
+    assert "shardlift.server.native.tasks" in loaded
+    unused = {"shardlift.server.native.keys", "shardlift.server.css.upgrades", "shardlift.server.web"}
+    assert loaded & (unused | {"alembic", "aiohttp", "asyncssh", "jgo", "jinja2", "prometheus_client"}) == set()
+
+
 def test_the_log_has_what_libraries_log() -> None:
     code = """
 import logging

@@ -37,12 +37,14 @@ class FakeCluster:
         self.servers = {name: ThreadingHTTPServer(("127.0.0.1", 0), self._handler(name)) for name in NAMES}
         self.addresses = {name: f"127.0.0.1:{server.server_port}" for name, server in self.servers.items()}
         self.logins: set[str | None] = set()
+        self.asked: list[str] = []
 
     @property
     def url(self) -> str:
         return f"http://{self.addresses[NAMES[0]]}"
 
     def answer(self, name: str, path: str) -> object:
+        self.asked.append(path)
         if path.startswith("/_cluster/health"):
             return {"cluster_name": "books"}
         if path.startswith("/_cluster/settings"):
@@ -101,6 +103,16 @@ def start() -> Iterator[Callable[..., FakeCluster]]:
             return cluster
 
         yield run
+
+
+def test_cluster_show_reads_the_list_of_nodes_once(shardlift: Command, start: Callable[..., FakeCluster]) -> None:
+    cluster = start()
+    assert shardlift("cluster", "adopt", "prod", cluster.url)[0] == 0
+    cluster.asked.clear()
+    cluster.members.pop()
+    nodes = shardlift("cluster", "show", "prod", "--json")[1]["nodes"]
+    assert sum(path.startswith("/_cluster/state/master_node,nodes") for path in cluster.asked) == 1
+    assert [(node["answers"], node["pid"]) for node in nodes] == [(True, 0), (False, 0), (True, 0)]
 
 
 def test_an_adopted_cluster_is_known_until_it_is_forgotten(

@@ -209,6 +209,8 @@ def test_the_command_verifies_rotated_files(shardlift: Callable[..., tuple[int, 
     old, new = fast_home / "audit.log.1.gz", fast_home / "audit.log"
     old.write_bytes(gzip.compress("\n".join(lines[:5]).encode()))
     new.write_text("\n".join(lines[5:]))
+    code, _, err = shardlift("audit", "verify", "/dev/zero")
+    assert (code, "a line of more than 1048576 characters" in err) == (2, True), err
     assert shardlift("audit", "verify", str(old), str(new))[:2] == (
         0,
         "all 9 records fit their digests; the newest is record 9\n",

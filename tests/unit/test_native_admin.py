@@ -116,6 +116,14 @@ async def test_an_administrator_creates_and_deletes_clusters_of_any_project(fast
         assert (administrator.ak, "cluster.create", "failed") in written
 
 
+async def test_an_error_does_not_repeat_a_huge_value(fast_home: Path) -> None:
+    async with open_api(fast_home) as api:
+        administrator, _ = await create_keys(api)
+        refused = await ask(api, administrator, "POST", "/clusters", {**SMALL, "name": "x" * 900_000})
+        assert (refused.status_code, refused.json()["field"]) == (400, "name")
+        assert len(refused.content) < 30_000
+
+
 async def test_a_wrong_cluster_is_refused_at_once(fast_home: Path) -> None:
     async with open_api(fast_home) as api:
         administrator, _ = await create_keys(api)

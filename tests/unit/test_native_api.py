@@ -179,6 +179,18 @@ async def test_a_task_lists_its_nodes_in_pages(world: World) -> None:
         assert_error(await world.call("GET", f"{path}/{name}"), 404, "CSS.0016")
 
 
+async def test_a_poll_can_leave_out_the_sub_steps_that_the_client_has(world: World) -> None:
+    task = await world.upgrade()
+    path, journal = f"/api/v1/tasks/{task.id}", await journal_of(world)
+    for order in (0, 1):
+        await journal.begin_step(task.id, task.total[0], order, datetime.now(UTC))
+    await journal.waiting(task.id, None)
+    whole = (await world.call("GET", path)).json()
+    for revision, steps in ((task.revision + 1, whole["steps"][1:2]), (task.revision + 2, [])):
+        changed = await world.call("GET", path, {"after_revision": revision, "changed_only": "true"})
+        assert changed.json() == whole | {"steps": steps}
+
+
 async def test_a_long_poll_answers_at_the_next_change(world: World) -> None:
     task = await world.upgrade()
     path = f"/api/v1/tasks/{task.id}"

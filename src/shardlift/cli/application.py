@@ -6,17 +6,23 @@ import asyncio
 import signal
 import socket
 import threading
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack, suppress
+from importlib import import_module
 from typing import Any, TypeVar
 
 import httpx
+from fastapi import FastAPI
+from starlette.routing import Match
+from starlette.types import Receive, Scope, Send
 
+from shardlift.cli.client import MEANWHILE_S
 from shardlift.cli.output import say
 from shardlift.cli.session import own_server, user_name
-from shardlift.emulator.faults import create_app_with_faults
 from shardlift.logs import configure_logs, only_warnings
+from shardlift.server import native
 from shardlift.server.backends import open_home_service
+from shardlift.server.bare_app import bare_app
 from shardlift.service.service import Service
 from shardlift.settings import load_settings
 
@@ -47,10 +53,10 @@ class InProcess:
     async def _opened(self) -> tuple[Service, httpx.AsyncClient]:
         settings = load_settings()
         service = await self._open.enter_async_context(open_home_service(settings))
-        app = create_app_with_faults(service)
+        app = bare_app(service)
         app.state.logs_errors = False
         headers = {"X-Auth-Token": app.state.owner_token, "X-Shardlift-User": user_name()}
-        transport = httpx.ASGITransport(app, client=(socket.gethostname(), 0))
+        transport = httpx.ASGITransport(_OnDemand(app), client=(socket.gethostname(), 0))
         url = f"http://{settings.host}:{settings.port}"
         client = httpx.AsyncClient(transport=transport, base_url=url, headers=headers, timeout=None)  # noqa: S113  (the work has its own limits)
         return service, await self._open.enter_async_context(client)
@@ -82,6 +88,16 @@ class InProcess:
         answer = self._run(self._client.request(method, path, content=body))
         return answer.status_code, answer.content
 
+    def send_slow(self, path: str, body: bytes, meanwhile: Callable[[], None]) -> tuple[int, bytes]:
+        sent = self._runner.get_loop().create_task(self._client.post(path, content=body))
+        try:
+            while not self._run(asyncio.wait({sent}, timeout=MEANWHILE_S))[0]:
+                meanwhile()
+        finally:
+            if sent.cancel():  # after Ctrl-C, it undoes what it has begun
+                self._run(asyncio.wait({sent}))
+        return sent.result().status_code, sent.result().content
+
     def sleep(self, seconds: float) -> None:
         self._run(asyncio.sleep(seconds))
 
@@ -105,6 +121,20 @@ class InProcess:
             self.stop_work()
             self._run(self._open.aclose())
         self._runner.close()
+
+
+class _OnDemand:
+    """Gives the app its routes when a request needs them. All of them would take more time than most commands."""
+
+    def __init__(self, app: FastAPI) -> None:
+        self._app = app
+        self._parts = [*native.PARTS, "shardlift.emulator.faults"]
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        routes = self._app.router.routes
+        while self._parts and not any(route.matches(scope)[0] is Match.FULL for route in routes):
+            routes.extend(import_module(self._parts.pop(0)).router.routes)
+        await self._app(scope, receive, send)
 
 
 class _Work:

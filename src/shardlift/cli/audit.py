@@ -15,6 +15,7 @@ from shardlift.cli.output import AsJson, print_json, print_table, say
 from shardlift.cli.session import client_of
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.readable import moment
+from shardlift.reading import TEXT_MAX_BYTES
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -94,7 +95,10 @@ def _lines(files: Sequence[Path]) -> Iterator[str]:
         opened = gzip.open if file.suffix == ".gz" else open
         try:
             with opened(file, "rt", encoding="utf-8", errors="replace") as source:
-                yield from source
+                while line := source.readline(TEXT_MAX_BYTES):
+                    if len(line) == TEXT_MAX_BYTES:
+                        raise OSError(f"it has a line of more than {TEXT_MAX_BYTES} characters")  # noqa: TRY301
+                    yield line
         except (OSError, EOFError) as error:
             raise UsageError(
                 f"cannot read {file}: {getattr(error, 'strerror', None) or error}",

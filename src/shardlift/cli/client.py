@@ -6,8 +6,10 @@ import json
 import ssl
 import time
 from collections.abc import Callable, Mapping
+from concurrent.futures import Future, wait
 from http import HTTPStatus
 from http.client import HTTPException
+from threading import Thread
 from typing import Any, Protocol
 from urllib.error import HTTPError, URLError
 from urllib.parse import quote, urlencode, urlsplit
@@ -21,6 +23,7 @@ _TIMEOUT_S = 60.0  # for the connection, and for each part of an answer
 _WORK_S = 1800.0  # the same for requests that change something: a server answers some only after all checks
 _ANSWER_MAX_BYTES = 256 * 2**20
 _PAGE = 100
+MEANWHILE_S = 1.0
 _PAUSES_S = (0.5, 2.0)  # before the second and the third attempt
 _TRY_AGAIN = {HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE}
 
@@ -32,6 +35,9 @@ class Application(Protocol):
 
     def send(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
         """Return status and body of the answer. Raises ShardliftError without one."""
+
+    def send_slow(self, path: str, body: bytes, meanwhile: Callable[[], None]) -> tuple[int, bytes]:
+        """Send a POST as `send` does. Until its answer is there, call `meanwhile` each second; it may send, too."""
 
     def sleep(self, seconds: float) -> None:
         """Let time pass for the application too."""
@@ -63,6 +69,10 @@ class Client:
     def post(self, *path: str, body: Mapping[str, object] | None = None, **query: object) -> Document:
         return self._send("POST", path, query, body)
 
+    def post_slow(self, *path: str, body: Mapping[str, object], meanwhile: Callable[[], None]) -> Document:
+        """Post what may take minutes, and call `meanwhile` each second until the answer is there."""
+        return self._document(*self._application.send_slow(_address(path, {}), json.dumps(body).encode(), meanwhile))
+
     def put(self, *path: str, body: Mapping[str, object]) -> Document:
         return self._send("PUT", path, {}, body)
 
@@ -90,17 +100,10 @@ class Client:
     def _send(
         self, method: str, path: tuple[str, ...], query: Mapping[str, object], body: Mapping[str, object] | None
     ) -> Document:
-        try:
-            address = "/".join(["/api/v1", *(quote(part, safe="") for part in path)])
-        except UnicodeEncodeError as error:  # a terminal can send any bytes
-            raise UsageError(
-                f"{error.object!r} has characters that are not Unicode", remedy="check the encoding of your terminal"
-            ) from None
-        given = {name: str(value).lower() if isinstance(value, bool) else value for name, value in query.items()}
-        if words := urlencode({name: value for name, value in given.items() if value is not None}):
-            address = f"{address}?{words}"
         sent = None if body is None else json.dumps(body).encode()
-        status, text = self._application.send(method, address, sent)
+        return self._document(*self._application.send(method, _address(path, query), sent))
+
+    def _document(self, status: int, text: bytes) -> Document:
         document = _parsed(text)
         if status >= HTTPStatus.MULTIPLE_CHOICES:
             raise self._refusal(status, document or {})
@@ -182,6 +185,20 @@ class Server:
             raise ShardliftError(f"{self.name} answered more than {_ANSWER_MAX_BYTES >> 20} MiB")
         return status, text
 
+    def send_slow(self, path: str, body: bytes, meanwhile: Callable[[], None]) -> tuple[int, bytes]:
+        answer: Future[tuple[int, bytes]] = Future()
+
+        def send() -> None:
+            try:
+                answer.set_result(self.send("POST", path, body))
+            except Exception as error:  # noqa: BLE001  (the waiting thread raises it)
+                answer.set_exception(error)
+
+        Thread(target=send, daemon=True).start()  # after Ctrl-C, the command ends without it
+        while not wait({answer}, MEANWHILE_S).done:
+            meanwhile()
+        return answer.result()
+
     def _silent(self, why: object) -> ShardliftError:
         if isinstance(why, ssl.SSLCertVerificationError):
             return UsageError(
@@ -196,6 +213,19 @@ class Server:
             value=self.name,
             remedy="check the URL, and that `shardlift serve` runs there",
         )
+
+
+def _address(path: tuple[str, ...], query: Mapping[str, object]) -> str:
+    try:
+        address = "/".join(["/api/v1", *(quote(part, safe="") for part in path)])
+    except UnicodeEncodeError as error:  # a terminal can send any bytes
+        raise UsageError(
+            f"{error.object!r} has characters that are not Unicode", remedy="check the encoding of your terminal"
+        ) from None
+    given = {name: str(value).lower() if isinstance(value, bool) else value for name, value in query.items()}
+    if words := urlencode({name: value for name, value in given.items() if value is not None}):
+        address = f"{address}?{words}"
+    return address
 
 
 def _parsed(text: bytes) -> Document | None:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from shardlift import __version__
 from shardlift.cli.client import Client, Document
+from shardlift.cli.findings import folded
 from shardlift.cli.forecast import print_forecast
 from shardlift.cli.output import print_findings, say, stdout
 from shardlift.errors import UsageError
@@ -19,7 +20,7 @@ _NAMES_MAX = 5
 def verdict(report: Document) -> tuple[str, str | None]:
     """Return the result in one sentence, and what to do if no finding says it."""
     name, running, wanted = report["cluster"], " and ".join(report["running"]), report["target"]
-    blocking = sum(finding["severity"] == "block" for finding in report["findings"])
+    blocking = sum(finding["severity"] == "block" for finding in folded(report["findings"]))
     if report["upgraded"] == report["nodes"]:
         return f"All nodes of {name} run {wanted} already.", None
     if report["restarting"] is not None:
@@ -89,7 +90,7 @@ def facts(report: Document) -> dict[str, str]:
 
 
 def print_verdict(report: Document) -> None:
-    """Print the verdict, then what to fix, what to know, the plan, its duration, and the bytes to copy."""
+    """Print the verdict, then what to fix, what to know, the plan, its cost, and the verdict again."""
     console = stdout()
     sentence, remedy = verdict(report)
     console.print(printable(sentence), style="bold", markup=False)
@@ -107,7 +108,7 @@ def print_verdict(report: Document) -> None:
         print_forecast(report["forecast"], report["plan"])
     for name, value in facts(report).items():
         console.print(printable(f"{name}: {value}"), markup=False)
-    say("Shardlift has only read from the cluster, and stored nothing")
+    say(f"{sentence} Shardlift has only read from the cluster, and stored nothing")
 
 
 def write_report(report: Document, file: Path) -> None:

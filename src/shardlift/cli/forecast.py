@@ -2,23 +2,28 @@
 
 from __future__ import annotations
 
+import typer
+
 from shardlift.cli.client import Document
 from shardlift.cli.output import print_fields, print_table, say
 from shardlift.readable import size
 
 _NAMED_MAX = 3
+_ROWS_MAX = 12
 
 
 def print_forecast(forecast: Document, plan: Document | None) -> None:
-    """Each node of the plan with where its copies go, then the totals. `plan` None: something blocks it."""
+    """The first nodes of the plan with where their copies go, then the totals. `plan` None: something blocks it."""
     nodes = [node for batch in plan["batches"] for node in batch] if plan else []
     versions = {node["name"]: node["from_version"] for node in nodes}
     rows = [
         (one["batch"], one["name"], versions.get(one["name"]), one["copies"], size(one["size_bytes"]), _targets(one),
          _rest(one))
-        for one in forecast["nodes"]
+        for one in forecast["nodes"][:_ROWS_MAX]
     ]  # fmt: skip
     print_table(["BATCH", "NODE", "FROM", "COPIES", "SIZE", "TO", "BESIDES"], rows, empty="")
+    if (more := len(forecast["nodes"]) - len(rows)) > 0:
+        typer.echo(f"and {more} more; --json and --report have all nodes")
     print_fields(
         {
             "copies to move": forecast["copies"],

@@ -12,10 +12,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
+from rich.cells import cell_len, set_cell_size
 from rich.console import Console
-from rich.table import Table
 from rich.text import Text
 
+from shardlift.cli.findings import folded
 from shardlift.errors import RefusedError, ShardliftError
 from shardlift.printed import printable
 
@@ -56,21 +57,21 @@ def print_fields(fields: Mapping[str, object]) -> None:
 
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, empty: str) -> None:
     """Print `empty` on stderr if there is no row."""
-    table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold")
-    for column in columns:
-        table.add_column(column, no_wrap=True)
-    for row in rows:
-        table.add_row(*(Text(_shown(cell)) for cell in row))
-    if table.row_count:
-        stdout().print(table, soft_wrap=False)
-    else:
+    lines = [list(columns), *([_shown(cell) for cell in row] for row in rows)]
+    if len(lines) == 1:
         say(empty)
+        return
+    # Rich's own tables need a second for a thousand rows.
+    widths = [max(map(cell_len, column)) for column in zip(*lines, strict=True)]
+    heading, *rest = ("  ".join(map(set_cell_size, line, widths)).rstrip() for line in lines)
+    stdout().print(Text(heading, style="bold"))
+    sys.stdout.writelines(f"{line}\n" for line in rest)
 
 
 def print_findings(findings: Iterable[Mapping[str, str]], where: str = "", console: Console | None = None) -> None:
     """Print findings, on stdout by default: the reason first, then the evidence and the remedy."""
     console = console or stdout()
-    for found in findings:
+    for found in folded(findings):
         style = "bold red" if found["severity"] == "block" else "bold"
         said = printable(f"{where}{found['rule']}: {found['subject']}: {found['reason']}")
         console.print(Text.assemble((f"{found['severity']}: ", style), said))

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from itertools import zip_longest
 from typing import Protocol
 
 from rich.console import Console, Group
@@ -22,6 +23,8 @@ from shardlift.printed import printable
 from shardlift.readable import duration, size
 
 _WAIT_S = 10
+# The server needs time for each node to compute an ETA, and does the upgrade with the same thread.
+_REST_PER_NODE_S, _REST_MAX_S = 0.002, 2.0
 _STYLES = {
     StepStatus.WAITING: "dim",
     StepStatus.RUNNING: "bold yellow",
@@ -38,8 +41,12 @@ class View(Protocol):
 def follow(client: Client, task: Document, view: View) -> Document:
     """Show the task at each change until it no longer runs, and return it."""
     view.show(task)
+    rows = {(row["node"], row["order"]): row for row in task["steps"]}
     while task["status"] == TaskStatus.RUNNING:  # ends with the task; its sub-steps are bounded in time
-        task = client.get("tasks", task["task_id"], after_revision=task["revision"], wait_s=_WAIT_S)
+        client.sleep(min(task["nodes_total"] * _REST_PER_NODE_S, _REST_MAX_S))
+        task = client.get("tasks", task["task_id"], after_revision=task["revision"], wait_s=_WAIT_S, changed_only=True)
+        rows |= {(row["node"], row["order"]): row for row in task["steps"]}
+        task["steps"] = list(rows.values())
         view.show(task)
     return task
 
@@ -62,9 +69,11 @@ class LineView:
     def __init__(self, console: Console) -> None:
         self._console = console
         self._shown: set[tuple[object, ...]] = set()
+        self._rows: list[Document] = []
 
     def show(self, task: Document) -> None:
-        for row in task["steps"]:
+        before, self._rows = self._rows, task["steps"]
+        for row in (row for row, old in zip_longest(self._rows, before) if row != old):
             if row["status"] != StepStatus.WAITING:
                 self._step(row, "")
             if row["status"] == StepStatus.RUNNING and row["progress"].get("waiting_for"):

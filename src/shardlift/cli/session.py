@@ -7,7 +7,7 @@ import json
 import os
 import ssl
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -51,8 +51,14 @@ class Home:
         return own_server(self._folder) is not None
 
     def send(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
+        return self._application().send(method, path, body)
+
+    def send_slow(self, path: str, body: bytes, meanwhile: Callable[[], None]) -> tuple[int, bytes]:
+        return self._application().send_slow(path, body, meanwhile)
+
+    def _application(self) -> Application:
         server = None if self._alone or self._here is not None else own_server(self._folder)
-        return (server or self._in_process()).send(method, path, body)
+        return server or self._in_process()
 
     def sleep(self, seconds: float) -> None:
         (self._here.sleep if self._here else time.sleep)(seconds)

@@ -23,6 +23,7 @@ TaskId = Annotated[str, typer.Argument(help="Id of the task.")]
 Watch = Annotated[bool, typer.Option("--watch", help="Show the progress until the task ends.")]
 
 _INTERRUPTED = 130
+_DONE_SHOWN = 10  # nodes
 _REACTIONS = {"on_breach", "wait_timeout_s"}  # what a closed gate does; all other gates are limits
 
 
@@ -55,7 +56,7 @@ def list_(
 
 @app.command("show")
 def show(context: typer.Context, task: TaskId, as_json: AsJson = False) -> None:
-    """Show a task with all sub-steps of all nodes."""
+    """Show a task with the sub-steps of its newest nodes."""
     client = client_of(context)
     print_task(client, client.get("tasks", task), as_json=as_json)
 
@@ -187,11 +188,16 @@ def print_task(client: Client, task: Document, *, as_json: bool) -> None:
         cluster = client.get("clusters", cluster, states=False)["name"]
     images = {image["image_id"]: image_name(image) for image in client.get("images")["images"]}
     print_fields(task_fields(task, cluster, images.get(task["image_id"], task["image_id"])))
+    begun = [row for row in task["steps"] if row["status"] != StepStatus.WAITING]
+    done = [node for node in dict.fromkeys(row["node"] for row in begun) if node not in task["current_nodes"]]
+    hidden = set(done[:-_DONE_SHOWN])
     rows = [
         (row["node"], row["order"], row["name"], row["status"], took(row).removeprefix(", "), row["desc"])
-        for row in task["steps"]
-        if row["status"] != StepStatus.WAITING
+        for row in begun
+        if row["node"] not in hidden
     ]
+    if hidden:
+        say(f"the sub-steps of {len(hidden)} earlier nodes are left out; --json has them")
     print_table(["NODE", "ORDER", "SUB-STEP", "STATUS", "TOOK", "WHAT"], rows, empty="no sub-step has started yet")
 
 

@@ -7,8 +7,10 @@ from typing import Annotated
 
 import typer
 
+from shardlift.cli.activities import post_watched
 from shardlift.cli.asking import at_terminal
 from shardlift.cli.client import Client, Document
+from shardlift.cli.findings import folded
 from shardlift.cli.operations import pull_for
 from shardlift.cli.options import ClusterRef
 from shardlift.cli.output import AsJson, print_fields, print_findings, print_json, print_table, say
@@ -99,7 +101,7 @@ def upgrade_by_path(
         return _how(ref, body, report, as_json=as_json)
     client = session.client()
     pull_for(client, ref, hops[0]["image_id"])
-    begun = client.post("clusters", ref, "route", body=body)
+    begun = post_watched(client, ref, "route", body=body)
     if watch:
         return watch_upgrade_path(session, ref, as_json=as_json)
     print_upgrade_path(begun, as_json=as_json)
@@ -153,7 +155,7 @@ def print_upgrade_path_report(report: Document, *, reindex: bool = False) -> Non
 
 
 def _in_the_way(hop: Document) -> str:
-    blocking = sum(finding["severity"] == "block" for finding in hop["findings"])
+    blocking = sum(finding["severity"] == "block" for finding in folded(hop["findings"]))
     words = [f"{blocking} findings"] if blocking else []
     if hop["rebuild_first"]:
         words.append(f"{len(hop['rebuild_first'])} indices to reindex first")

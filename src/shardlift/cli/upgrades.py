@@ -18,6 +18,7 @@ from shardlift.cli.access import (
     User,
     access_of,
 )
+from shardlift.cli.activities import post_watched
 from shardlift.cli.client import Client, Document
 from shardlift.cli.completion import cluster_names
 from shardlift.cli.existing import of_known, print_verdict, snapshots, write_report
@@ -116,7 +117,7 @@ def check(
         asked = access | body | {"strategy": strategy or Strategy.AUTO}
         raise typer.Exit(_check_url(client, asked, report, as_json=as_json))
     body |= {"via": via or [], "load_check": load_check, "rehearse": rehearse, "policy": {"canary": canary}}
-    found = client.post("clusters", cluster, "checks", body=body)
+    found = post_watched(client, cluster, "checks", body=body)
     path = upgrade_path_or_none(client, cluster, body)
     if as_json:
         print_json(found | {"route": path})
@@ -179,7 +180,7 @@ def upgrade(
         raise typer.Exit(upgrade_by_path(session, cluster, body, path, yes=yes, watch=watch, as_json=as_json))
     pull_for(client, cluster, to)
     say(f"checking {cluster} ...")
-    task = client.post("clusters", cluster, "upgrade", body=body)
+    task = post_watched(client, cluster, "upgrade", body=body)
     raise typer.Exit(begin_or_watch(session, task, watch=watch, as_json=as_json))
 
 

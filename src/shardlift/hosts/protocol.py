@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from typing import Protocol, TypeVar, cast
 
 from shardlift.errors import DriverError
-from shardlift.model import HostReport, Image, NewHost, Node, PluginSeen
+from shardlift.hosts.at_once import on_each
+from shardlift.model import HostReport, Image, NewHost, Node, NodeSeen, PluginSeen
 from shardlift.program import Ended
 
 
@@ -103,6 +104,10 @@ class Hosts(ABC):
     @abstractmethod
     async def process(self, node: Node) -> ProcessSeen | None:
         """Return the node's living process, or None. It also finds an engine that a person has started."""
+
+    async def processes(self, nodes: Sequence[Node], members: Mapping[str, NodeSeen]) -> Sequence[ProcessSeen | None]:
+        """Return the process of each node. `members`: those that are in the cluster now, by name."""
+        return await on_each(nodes, self.process)
 
     @abstractmethod
     async def log_tail(self, node: Node, lines: int = 40) -> tuple[str, ...]:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from shardlift.hosts.agent import EngineFound, HostAgent
+from shardlift.hosts.at_once import on_each
 from shardlift.hosts.command_log import CommandLog
 from shardlift.hosts.ssh import SshHosts
-from shardlift.hosts.units import on_each
 from shardlift.model import SshLogin
 from shardlift.settings import Settings
 

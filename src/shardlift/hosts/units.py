@@ -6,16 +6,17 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from shardlift.errors import DriverError, NotFoundError
+from shardlift.hosts.activity import doing
 from shardlift.hosts.agent import PART_BYTES, HostAgent, JobState
 from shardlift.hosts.agent_driver import LOOK_S, AgentDriver
+from shardlift.hosts.at_once import on_each
 from shardlift.hosts.change import Change
 from shardlift.hosts.jvm_options import LOGGING, OPTIONS, with_defaults
 from shardlift.hosts.moved_settings import without_bootstrap
@@ -27,10 +28,6 @@ from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind, HostReport, Image, Node, Rehearsal, Version
 
-P = TypeVar("P")
-T = TypeVar("T")
-
-_HOSTS_AT_ONCE = 20
 _BEGUN_S = 20.0  # from the request to start until systemd has a process
 _PREPARED_S = 900.0  # the same, while commands of ExecStartPre= run
 _INSTALLED_S = 1800.0
@@ -69,12 +66,14 @@ class Units(AgentDriver, Revertible):
         turns = defaultdict[str, asyncio.Lock](asyncio.Lock)
 
         async def on(node: Node) -> HostReport:
-            seen = await self.agent_of(node.address).inspect(self.unit(node))
+            with doing(node.name, "reads its installation and its package sources"):
+                seen = await self.agent_of(node.address).inspect(self.unit(node))
             report = replace(seen, sendable=self._images.extras.all(str(self.release(node).engine)))
             if rehearse is None or report.installed.version == str(rehearse.version):
                 return report
             async with turns[node.address]:
-                return replace(report, rehearsal=await self._rehearse(node, report, rehearse))
+                with doing(node.name, f"rehearses the start with {rehearse.reference}"):
+                    return replace(report, rehearsal=await self._rehearse(node, report, rehearse))
 
         return {node.name: report for node, report in zip(nodes, await on_each(nodes, on), strict=True)}
 
@@ -139,12 +138,12 @@ class Units(AgentDriver, Revertible):
 
         Packages come from the host's own source, or else from here.
         """
-        package, version = str(image.engine), str(image.version)
+        hosts = [node for node in self._hosts.values() if not self._has(node, image)]
+        await on_each(hosts, partial(self._bring, image))
 
-        async def bring(node: Node) -> None:
-            if self._has(node, image):
-                return
-            unit = self.unit(node)
+    async def _bring(self, image: Image, node: Node) -> None:
+        package, version, unit = str(image.engine), str(image.version), self.unit(node)
+        with doing(node.name, f"gets {image.reference}"):
             installed = await self.agent(node).installed(unit)
             there = await self.agent(node).staged(package, version)
             plugins = await self.agent(node).plugins(unit)
@@ -158,8 +157,6 @@ class Units(AgentDriver, Revertible):
             for name, path in files.items():
                 if path is not None:
                     await self._send(node, (package, version, name), path)
-
-        await on_each(self._hosts.values(), bring)
 
     async def stage(self, node: Node, kind: str, package: str, version: str) -> None:
         """Let the host download the package. If it cannot, send the one that people have given to Shardlift."""
@@ -346,17 +343,6 @@ class Units(AgentDriver, Revertible):
                 remedy="run `shardlift cluster adopt` again, with --ssh",
             )
         return self._units[node.name]
-
-
-async def on_each(parts: Iterable[P], work: Callable[[P], Awaitable[T]]) -> list[T]:
-    """Do the work on some hosts at the same time."""
-    free = asyncio.Semaphore(_HOSTS_AT_ONCE)
-
-    async def on(part: P) -> T:
-        async with free:
-            return await work(part)
-
-    return await asyncio.gather(*map(on, parts))
 
 
 def _release(image: Image) -> Release:

@@ -7,11 +7,12 @@ Shardlift cannot reach these hosts. A person or a program of the operator works 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 
 from shardlift.engine.protocol import Engine
+from shardlift.hosts.at_once import on_each
 from shardlift.hosts.protocol import Hosts, ProcessSeen
-from shardlift.model import Image, NewHost, Node
+from shardlift.model import Image, NewHost, Node, NodeSeen
 
 
 class UnreachedHosts(Hosts):
@@ -23,10 +24,12 @@ class UnreachedHosts(Hosts):
     async def process(self, node: Node) -> ProcessSeen | None:
         """Return a process while the node is in the cluster or answers. Raises EngineError if the cluster is silent."""
         async with self._open_engine() as engine:
-            seen = next((member for member in await engine.nodes() if member.name == node.name), None)
-            if seen is not None:
-                return ProcessSeen(0, (seen.started_at_ms or 0) / 1000)
-            return ProcessSeen(0, 0) if await engine.answers(node.name) else None
+            return await _process(engine, node, {member.name: member for member in await engine.nodes()})
+
+    async def processes(self, nodes: Sequence[Node], members: Mapping[str, NodeSeen]) -> Sequence[ProcessSeen | None]:
+        """Ask only the nodes that are not in the cluster."""
+        async with self._open_engine() as engine:
+            return await on_each(nodes, lambda node: _process(engine, node, members))
 
     async def prepare(self, image: Image) -> None:
         """Nothing: the person or the program that works on the hosts gets the release, too."""
@@ -40,3 +43,9 @@ class UnreachedHosts(Hosts):
 
     async def log_tail(self, node: Node, lines: int = 40) -> tuple[str, ...]:
         return ()
+
+
+async def _process(engine: Engine, node: Node, members: Mapping[str, NodeSeen]) -> ProcessSeen | None:
+    if node.name in members:
+        return ProcessSeen(0, (members[node.name].started_at_ms or 0) / 1000)
+    return ProcessSeen(0, 0) if await engine.answers(node.name) else None

@@ -13,7 +13,6 @@ from http import HTTPStatus
 from pathlib import Path
 
 import httpx
-from jgo.maven import MavenContext
 
 from shardlift.errors import DriverError
 from shardlift.model import Image
@@ -47,6 +46,8 @@ def fetch(image: Image, target: Path, progress: Progress | None) -> None:
 
 def maven_urls(path: str) -> Iterator[str]:
     """Yield the URL of a file in each of the usual Maven repositories."""
+    from jgo.maven import MavenContext  # noqa: PLC0415 - slow to import, and rarely needed
+
     for repository in MavenContext().remote_repos.values():
         yield f"{repository}/{path}"
 

@@ -72,6 +72,7 @@ _RULE_ROWS = {
     "data_nodes_minimum": TOO_FEW_NODES,
     "indices_backed_up": NOT_BACKED_UP,
 }
+_BRIEF_END = 2000
 _SHOWN_MAX = 200
 
 
@@ -138,9 +139,15 @@ def native_error(error: ShardliftError) -> ApiError:
     status = next(status for kind, _, status in _ANSWERS if isinstance(error, kind))
     known = NOT_FOUND if isinstance(error, NotFoundError) else css_error(error).row
     extra = error.as_dict()
-    if isinstance(error, RefusedError):
-        extra["findings"] = [finding.as_dict() for finding in error.findings]
-    return ApiError(Row(int(status), known.code, known.text), _text(error), extra)
+    detail = _text(error)
+    if isinstance(error, UsageError | NotFoundError):  # they repeat what the client has sent
+        extra |= {name: _brief(text) for name, text in extra.items() if isinstance(text, str)}
+        detail = _brief(detail)
+    return ApiError(Row(int(status), known.code, known.text), detail, extra)
+
+
+def _brief(text: str) -> str:
+    return text if len(text) <= 2 * _BRIEF_END else f"{text[:_BRIEF_END]} ... {text[-_BRIEF_END:]}"
 
 
 def _refused(error: RefusedError) -> ApiError:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import uuid
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from datetime import datetime
 from typing import Any
@@ -24,6 +24,7 @@ from shardlift.execution.backend import Backend
 from shardlift.execution.runner import Runner
 from shardlift.home import home_id
 from shardlift.hosts import jvm
+from shardlift.hosts.activity import Activities
 from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.protocol import Hosts, Owner
 from shardlift.model import (
@@ -33,6 +34,7 @@ from shardlift.model import (
     HostReport,
     Image,
     Node,
+    NodeSeen,
     Plan,
     Severity,
     Task,
@@ -109,6 +111,7 @@ class Service:
             AuditStore(database), clock, records_max=settings.audit_records_max, days=settings.audit_days
         )
         self.operations = Operations(self.audit, clock)
+        self.activities = Activities()
         self.image_files = ImageFiles(settings)
         # With a database of its own, this home has all clusters.
         self.sites = (settings.site, home_id(settings.home)) if database.shared else None
@@ -271,15 +274,14 @@ class Service:
             return {node.name: NodeState(None, None, answers=False) for node in (*cluster.nodes, *spares)}
 
     async def _node_states(self, cluster: Cluster, spares: Sequence[Node]) -> dict[str, NodeState]:
-        driver = self.backend.hosts(cluster)
-        versions: dict[str, str] = {}
+        members: dict[str, NodeSeen] = {}
         async with self.backend.engine(cluster) as engine:
             with suppress(EngineError):
-                versions = {member.name: str(member.version) for member in await engine.nodes()}
+                members = {member.name: member for member in await engine.nodes()}
+        nodes = (*cluster.nodes, *spares)
         states = {}
-        for node in (*cluster.nodes, *spares):
-            process = await driver.process(node)
-            version = versions.get(node.name)
+        for node, process in zip(nodes, await self.backend.hosts(cluster).processes(nodes, members), strict=True):
+            version = str(members[node.name].version) if node.name in members else None
             states[node.name] = NodeState(None if process is None else process.pid, version, version is not None)
         return states
 
@@ -298,7 +300,8 @@ class Service:
         cluster = await self._adoption.refreshed(await self.cluster(request.cluster_id, project_id), keep=False)
         image, intent = self.backend.target(cluster, request.image), upgrade_intent(cluster, request)
         if not intent.rehearse:
-            return await check_intent(self.backend, self.clock, cluster, image, intent)
+            with self.activities.recording(cluster.id):
+                return await check_intent(self.backend, self.clock, cluster, image, intent)
         _require_ssh(cluster, self.backend.hosts(cluster))
         async with self._alone_on_hosts(cluster):
             await require_idle(self.store.database, cluster)  # the end of the check would remove the image of a task
@@ -361,9 +364,12 @@ class Service:
         note(ACTION_OF[intent.kind], task_id=task.id)
         return await self.store.task(task.id)
 
-    def _alone_on_hosts(self, cluster: Cluster) -> AbstractAsyncContextManager[object]:
+    @asynccontextmanager
+    async def _alone_on_hosts(self, cluster: Cluster) -> AsyncIterator[None]:
         """Let no other request prepare hosts over SSH at the same time: their rehearsals would end each other."""
-        return self._maker.owned(cluster.id) if self.backend.hosts(cluster).inspects else nullcontext()
+        async with self._maker.owned(cluster.id) if self.backend.hosts(cluster).inspects else nullcontext():
+            with self.activities.recording(cluster.id):
+                yield
 
     async def _tidy_hosts(self, cluster: Cluster) -> None:
         """Remove the image from hosts over SSH, unless a task has begun that needs it."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import operator
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from datetime import UTC, date, datetime
 from typing import Annotated, Any, Literal, Self
 
@@ -46,7 +47,7 @@ Moment = Annotated[datetime, PlainSerializer(iso_time, return_type=str)]
 class Document(BaseModel):
     """JSON that pydantic makes from our frozen data: each field is the attribute of the same name, or of its alias."""
 
-    model_config = ConfigDict(from_attributes=True, json_schema_serialization_defaults_required=True)
+    model_config = ConfigDict(from_attributes=True, json_schema_serialization_defaults_required=True, defer_build=True)
 
 
 def _read_release(value: object) -> object:
@@ -174,6 +175,19 @@ class ActionDocument(Document):
     where: str = Field(description="`cluster` for a request to its REST API, `you`, a host, or the load balancer")
     command: str = Field(description="What to send or run")
     until: str = Field(description="What must be true before the next action; may be empty")
+
+
+class ActivityDocument(Document):
+    """One piece of work on the host of a node."""
+
+    node: str = Field(description="Node name")
+    what: str = Field(description="What its host does", examples=["gets opensearch:3.4.0"])
+    took_s: float = Field(description="Seconds so far, or in all")
+    ended: bool = Field(description="Whether it has ended, well or not")
+
+
+class ActivityList(Document):
+    activities: list[ActivityDocument] = Field(description="In the order in which they began")
 
 
 class RunbookAnswer(BaseModel):
@@ -565,6 +579,12 @@ class TaskDocument(TaskHead):
     )
     steps: list[StepDocument] = Field(description="13 sub-steps of each node, in plan order")
 
+    @classmethod
+    def since(cls, task: Task, revision: int, now: datetime) -> Self:
+        """Return the task with only the sub-steps that have changed after this revision."""
+        made = cls.model_validate(replace(task, steps=tuple(row for row in task.steps if row.revision > revision)))
+        return made.model_copy(update=dict(TaskHead.of(task, now)))
+
 
 class HopPlace(BaseModel):
     """Where a task is on an upgrade path."""
@@ -602,10 +622,7 @@ class TaskNodeDocument(Document):
     @classmethod
     def all_of(cls, task: Task, names: Sequence[str]) -> list[Self]:
         """Return these nodes of the task, each with the state that its 13 sub-steps add up to."""
-        rows: dict[str, list[StepRow]] = {name: [] for name in names}
-        for row in task.steps:
-            if row.node in rows:
-                rows[row.node].append(row)
+        rows = {name: task.steps_of(name) for name in names}
         batch_of = {node.name: number for number, batch in enumerate(task.plan.batches, 1) for node in batch}
         return [
             cls(

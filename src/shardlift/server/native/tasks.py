@@ -20,6 +20,7 @@ from shardlift.server.native.access import Limit, OfCluster, OfTask, SignedIn, S
 from shardlift.server.native.policies import asked_policy, given_gates
 from shardlift.server.native.schemas import (
     ActionDocument,
+    ActivityList,
     CheckAnswer,
     ClusterDocument,
     ClusterPage,
@@ -60,6 +61,12 @@ async def show_cluster(
     spares = await found.service.store.spares(found.cluster.id)
     seen = await found.service.node_states(found.cluster, spares)
     return ClusterDocument.of(found.cluster, seen, spares)
+
+
+@router.get("/clusters/{cluster}/activities", summary="What the hosts do for a request that has no answer yet")
+async def list_activities(found: OfCluster) -> ActivityList:
+    """A check or an upgrade over SSH takes minutes. Only the server that has the request knows this."""
+    return ActivityList.model_validate({"activities": found.service.activities.of(found.cluster.id)})
 
 
 @router.get("/clusters/{cluster}/targets", summary="Images that the cluster can be upgraded to")
@@ -119,10 +126,14 @@ async def show_task(
     request: Request,
     caller: SignedIn,
     task: OfTask,
+    *,
     after_revision: Annotated[
         Revision | None, Whole, Query(description="Wait until the revision of the task is above this one")
     ] = None,
     wait_s: Annotated[Wait, Whole, Query(description="Answer after this many seconds at the latest")] = 30,
+    changed_only: Annotated[
+        bool, Query(description="Leave out the sub-steps that have not changed since `after_revision`")
+    ] = False,
 ) -> TaskDocument:
     """Answers at once, or with `after_revision` at the next change.
 
@@ -135,6 +146,8 @@ async def show_task(
                 task = await unless_gone(request, waiting, otherwise=task)
             except SignedOutError:
                 raise ApiError(UNAUTHENTICATED, "The key was revoked while the request waited.") from None
+    if changed_only and after_revision is not None:
+        return TaskDocument.since(task, after_revision, caller.clock.now())
     return _task(caller, task)
 
 

@@ -1,0 +1,77 @@
+"""While a request takes minutes, its person sees what each host does."""
+
+from __future__ import annotations
+
+import io
+import json
+from dataclasses import replace
+from pathlib import Path
+
+from rich.console import Console
+
+from shardlift.cli.activities import ActivityView, post_watched
+from shardlift.cli.client import Client
+from shardlift.hosts.activity import Activities
+from shardlift.model import Installed, Rehearsal
+from tests.fake_agent import remote
+from tests.observations import CLUSTER, HOST, NEW
+
+NODE = replace(CLUSTER.nodes[0], image_id="opensearch:2.19.4")
+
+
+async def test_the_server_knows_the_work_on_hosts_until_it_answers(tmp_path: Path) -> None:
+    activities, seen = Activities(), []
+
+    def rehearse(*_: object) -> Rehearsal:
+        seen.extend((one.node, one.what.split()[0], one.ended) for one in activities.of("one"))
+        assert activities.of("another") == ()
+        return Rehearsal(starts=True)
+
+    report = replace(HOST, installed=Installed("deb", "opensearch", "2.19.4", "installed"))
+    _, nodes = remote(tmp_path, inspect=[report], read=[b""], rehearse=[rehearse])
+    with activities.recording("one"):
+        await nodes.inspect([NODE], NEW)
+    assert seen == [(NODE.name, "reads", True), (NODE.name, "rehearses", False)]
+    assert activities.of("one") == ()
+
+
+def gets(node: str, took_s: float, *, ended: bool) -> dict[str, object]:
+    return {"node": node, "what": "gets it", "took_s": took_s, "ended": ended}
+
+
+class Slow:
+    """A server that answers after the client has seen each of these answers."""
+
+    name = "a server"
+
+    def __init__(self, *looks: tuple[int, object]) -> None:
+        self.looks = list(looks)
+
+    def send(self, _method: str, path: str, _body: bytes | None) -> tuple[int, bytes]:
+        assert path == "/api/v1/clusters/books/activities"
+        status, activities = self.looks.pop(0)
+        return status, json.dumps({"activities": activities}).encode()
+
+    def send_slow(self, _path: str, _body: bytes, meanwhile) -> tuple[int, bytes]:
+        while self.looks:
+            meanwhile()
+        return 202, b'{"task_id": "t"}'
+
+
+def test_a_log_gets_a_line_when_work_begins_and_when_it_ends(capsys) -> None:
+    running, done = [gets("n1", 1, ended=False)], [gets("n1", 12, ended=True), gets("n2", 0, ended=False)]
+    client = Client(Slow((200, running), (404, None), (200, running), (200, done)))
+    assert post_watched(client, "books", "upgrade", body={}) == {"task_id": "t"}
+    assert capsys.readouterr().err.splitlines() == [
+        "the host of n1 gets it ...",
+        "the host of n1 gets it: 12 s",
+        "the host of n2 gets it ...",
+    ]
+
+
+def test_a_terminal_shows_how_long_the_first_hosts_have_worked() -> None:
+    view = ActivityView(Console(file=io.StringIO(), force_terminal=True))
+    view.show([gets(f"n{at}", 75, ended=False) for at in range(25)])
+    *hosts, last = view.render().plain.splitlines()
+    assert (len(hosts), hosts[0]) == (10, "the host of n0 gets it ... 1 min 15 s")
+    assert last.startswith("15 more hosts work; ")
