@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from datetime import UTC, datetime
 
 import httpx
@@ -18,9 +19,8 @@ CREDENTIALS = Credentials("http://127.0.0.1:1", "p1", "demo", "AKDEMO", "sk-demo
 def detail(status: str = "RUNNING", *steps: str, node: str = "n-1") -> httpx.Response:
     """An answer of UpgradeDetail with sub-steps of these states."""
     shown = [{"order": at, "name": f"s{at}", "status": state} for at, state in enumerate(steps)]
-    return httpx.Response(
-        200, json={"detailList": [{"status": status, "currentNodeName": node, "currentNodeDetail": shown}]}
-    )
+    nodes = {"currentNodeName": node, "totalNodes": "n-1", "completedNodes": "" if node else "n-1"}
+    return httpx.Response(200, json={"detailList": [{"status": status, **nodes, "currentNodeDetail": shown}]})
 
 
 def client(answer) -> CssClient:
@@ -70,12 +70,13 @@ async def test_an_error_of_the_api_is_raised(response, words):
 async def test_following_reports_each_change_once_and_ends_with_the_task_or_in_time():
     answers = iter(
         [detail("RUNNING", "RUNNING", "WAITING")] * 2
-        + [detail("RUNNING", "SUCCESS", "SUCCESS"), detail("SUCCESS", "SUCCESS", "SUCCESS", node="")]
+        + [detail("RUNNING", "SUCCESS", "RUNNING"), detail("SUCCESS", "SUCCESS", "SUCCESS", node="")]
     )
     said: list[str] = []
     async with client(lambda _: next(answers)) as css:
         assert await css.follow("c1", said.append, timeout_s=60) == "SUCCESS"
-    assert said == ["n-1:  0 s0: RUNNING", "n-1:  0 s0: SUCCESS", "n-1:  1 s1: SUCCESS"]
+    assert re.fullmatch(r"n-1 is done after .* s: 1 of 1 nodes", said.pop())
+    assert said == ["n-1: s0 ...", "n-1: s1 ..."]
     async with client(lambda _: detail()) as css:
         with pytest.raises(CssError, match="still RUNNING"):
             await css.follow("c1", said.append, timeout_s=0.01)

@@ -83,3 +83,8 @@ def test_the_failing_sub_step_has_its_evidence():
 @pytest.mark.parametrize("documents", [1, 3, 4, 10_001])
 def test_documents_are_dealt_to_the_indices_without_a_rest(documents):
     assert sum(share(documents, index) for index in INDICES) == documents
+
+
+def test_the_result_is_one_sentence() -> None:
+    assert report().sentence.endswith(" in 4 min: all 15 documents are there, and no request failed after its retries.")
+    assert report(loaded_found=9).sentence == "The upgrade has problems: only 9 of 10 loaded documents exist."

@@ -13,6 +13,7 @@ from typing import Any, Self
 import httpx
 
 from shardlift.errors import ShardliftError
+from shardlift.readable import duration
 from shardlift.server.auth.signing import sign
 from shardlift.service.requests import Credentials
 
@@ -68,18 +69,20 @@ class CssClient:
         raise CssError(f"no upgrade type offers image {image_id} to cluster {cluster_id}")
 
     async def follow(self, cluster_id: str, say: Callable[[str], None], *, timeout_s: float) -> str:
-        """Report each change of a sub-step until the newest upgrade has ended. Returns its status."""
-        end_s = time.monotonic() + timeout_s
-        said: set[str] = set()
+        """Say what happens now, and how long each node took, until the newest upgrade has ended. Returns its status."""
+        since_s = time.monotonic()
+        end_s, said = since_s + timeout_s, set[str]()
         while time.monotonic() < end_s:
             task = (await self._call("GET", f"{cluster_id}/upgrade/detail"))["detailList"][0]
-            lines = [
-                f"{task['currentNodeName']}: {step['order']:>2} {step['name']}: {step['status']}"
-                for step in task["currentNodeDetail"]
-                if step["status"] != "WAITING" and task["currentNodeName"]  # none any more once the task has ended
-            ]
-            for line in lines:
-                if line not in said:
+            total, done = task["totalNodes"].split(","), list(filter(None, task["completedNodes"].split(",")))
+            for number, node in enumerate(done, 1):
+                if node not in said:
+                    said.add(node)
+                    say(f"{node} is done after {duration(time.monotonic() - since_s)}: {number} of {len(total)} nodes")
+                    since_s = time.monotonic()
+            for step in task["currentNodeDetail"]:
+                line = f"{task['currentNodeName']}: {step['name']} ..."
+                if step["status"] == "RUNNING" and line not in said:
                     said.add(line)
                     say(line)
             if task["status"] != "RUNNING":

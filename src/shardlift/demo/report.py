@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from shardlift.demo.probe import Tally
 from shardlift.demo.stage import Probed
 from shardlift.model import Image, StepStatus, Strategy, SubStep, Task
+from shardlift.readable import duration
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +34,18 @@ class Report:
         if wrong:
             found.append(f"these nodes do not run {self.target.version}: {wrong}")
         return (*found, *_client_problems(self.results))
+
+    @property
+    def sentence(self) -> str:
+        """Return the result for a person."""
+        if self.problems:
+            return f"The upgrade has problems: {'; '.join(self.problems)}."
+        results = self.results
+        return (
+            f"Shardlift upgraded {len(results.versions)} nodes from {self.source} to {self.target.reference} in "
+            f"{duration(results.wall_s)}: all {results.loaded + results.verified.acknowledged:,} documents are there, "
+            "and no request failed after its retries."
+        )
 
     def figures(self) -> list[tuple[str, str, object]]:
         """Return (JSON name, label, value), in the order of the table."""

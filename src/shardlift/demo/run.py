@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import signal
 import sys
 import time
@@ -28,6 +29,8 @@ __all__ = ["DemoOptions", "ended_in_order", "run_demo", "upgraded"]
 T = TypeVar("T")
 
 _UPGRADE_TIMEOUT_S = 3600.0
+# These engines live for a minute or two. Optimizing their code and touching their whole heap would take much of that.
+_QUICK_BOOT = "-XX:TieredStopAtLevel=1 -XX:-AlwaysPreTouch"
 TERMINATED = 143
 
 
@@ -35,6 +38,7 @@ def run_demo(options: DemoOptions, *, as_json: bool) -> int:
     """Run the demo and show its result. Returns 0 if no document was lost and every node runs the target, else 1."""
     console = Console(stderr=True, highlight=False, soft_wrap=True)
     begin = time.monotonic()
+    os.environ.setdefault("SHARDLIFT_JVM_OPTIONS", _QUICK_BOOT)  # also for the server of the demo
 
     def say(text: str) -> None:
         console.print(Text(f"[{time.monotonic() - begin:6.1f} s] {text}"))
@@ -119,11 +123,11 @@ def _show(report: Report, say: Say, *, as_json: bool) -> None:
         document |= {"ok": not report.problems, "problems": list(report.problems), "versions": report.results.versions}
         sys.stdout.write(json.dumps(document, indent=2) + "\n")
         return
-    table = Table(
-        title="upgraded, nothing lost" if not report.problems else "upgraded with problems", title_justify="left"
-    )
+    table = Table()
     table.add_column("what")
     table.add_column("value", justify="right")
     for _, words, value in figures:
         table.add_row(words, f"{value:,}" if isinstance(value, int) else str(value))
-    Console(highlight=False).print(table)
+    console = Console(highlight=False)
+    console.print(table)
+    console.print(Text(report.sentence, style="bold"))
