@@ -15,7 +15,7 @@ UV := $(BIN)/python tools/uv.py pip install --quiet --python $(LOWEST)/bin/pytho
 CORES := $(shell nproc 2>/dev/null || echo 2)
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-unit test-flows test-ssh test-long test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-lowest try-new-systems check serve sim bench-moves bench-api bench-check bench-check-url bench-hosts bench-many-hosts bench-pages bench-emulator bench-workers check-clients wheel bundle release-notes lock clean
+.PHONY: help setup demo test test-unit test-flows test-ssh test-long test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-lowest try-new-systems check serve sim bench-moves bench-api bench-check bench-check-url bench-hosts bench-many-hosts bench-large bench-pages bench-emulator bench-workers check-clients wheel bundle release-notes lock clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1|\2/p' Makefile | while IFS='|' read -r name text; do printf '%-22s %s\n' "$$name" "$$text"; done
@@ -28,7 +28,7 @@ $(STAMP): requirements/dev.txt pyproject.toml tools/setup
 
 demo: $(STAMP) ## upgrade a real three-node cluster under load, and prove that nothing was lost (ARGS="--strategy in_place")
 	@echo "== demo: a real cluster on 127.x addresses, loaded, upgraded, checked, removed"
-	@$(BIN)/shardlift demo $(ARGS)
+	@$(BIN)/shardlift demo --docs 8000 $(ARGS)
 
 test: $(STAMP) ## what each change must pass: about ten minutes on two cores
 	@$(PROGRAMS) git postgresql chromium ssh
@@ -120,13 +120,17 @@ bench-check-url: $(STAMP) ## requests, bytes, time and memory of check URL on a 
 	@echo "== bench-check-url: the command against a fake cluster"
 	@PYTHONPATH=. $(BIN)/python tools/bench_check_url.py $(ARGS)
 
-bench-hosts: $(STAMP) ## an Ansible playbook and Shardlift upgrade the same cluster on real hosts; needs root (ARGS="--documents 10000")
-	@echo "== bench-hosts: two upgrades of three hosts, under a client; the first run makes the hosts, and takes minutes"
+bench-hosts: $(STAMP) ## an Ansible playbook and Shardlift upgrade the same cluster on real hosts; needs root (ARGS="--rounds 1")
+	@echo "== bench-hosts: 18 upgrades of three hosts, under a client; each takes minutes"
 	@PYTHONPATH=. $(BIN)/python tools/bench_hosts.py $(ARGS)
 
 bench-many-hosts: $(STAMP) ## time and memory while 100 simulated hosts stage and rehearse an upgrade (ARGS="--hosts 500")
 	@echo "== bench-many-hosts: SSH servers on loopback addresses answer like the host agent"
 	@$(BIN)/python tools/bench_many_hosts.py $(ARGS)
+
+bench-large: $(STAMP) ## cluster show of 1,000 nodes beside 100, and an upgrade of 1,000 that people watch (ARGS="--nodes 300")
+	@echo "== bench-large: a fake cluster and a simulated one; this takes about five minutes"
+	@PYTHONPATH=. $(BIN)/python tools/bench_large.py $(ARGS)
 
 bench-pages: $(STAMP) ## what 200 open pages of one upgrade of 100 nodes cost the server (ARGS="--pages 50")
 	@echo "== bench-pages: a simulated cluster, first without pages and then with them"

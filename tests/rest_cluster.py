@@ -80,6 +80,7 @@ class RestCluster:
     zone_attribute: str = "zone"
     new_each_s: int = 0
     refused: tuple[str, ...] = ()
+    http_address: str = ""  # of all nodes; an adoption needs one
     asked: list[tuple[str, int]] = field(default_factory=list)
 
     def __post_init__(self) -> None:
@@ -224,6 +225,7 @@ class RestCluster:
                     "os": {"available_processors": 8, "allocated_processors": 8},
                     "plugins": [],
                     "modules": modules,
+                    **({"http": {"publish_address": self.http_address}} if self.http_address else {}),
                 }
                 for node_id, member in self._joined().items()
             }

@@ -1,6 +1,7 @@
 """Upgrade the same secured cluster on real hosts with an Ansible playbook and with Shardlift, and compare both.
 
 The playbook, `rolling_upgrade.yml`, follows the documented rolling procedure. A client writes and searches meanwhile.
+There are two clusters: one with documents of 1 KB, and a small one. All ways take turns, and medians count.
 The hosts are those of `make test-hosts`, and this needs root as well.
 """
 
@@ -15,10 +16,13 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
+from datetime import datetime
 from pathlib import Path
+from statistics import fmean, median
 
 import httpx
 from rich.console import Console
@@ -39,7 +43,7 @@ _BATCH = 5000
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What one upgrade cost. `away_s`: how long each node did not answer."""
+    """What one upgrade cost. `away_s`: how long each node did not answer. `parts_s`: where Shardlift's time went."""
 
     wall_s: float
     away_s: tuple[float, ...]
@@ -48,17 +52,19 @@ class Result:
     failed: int
     lost: int
     sent_bytes: int
+    parts_s: Mapping[str, float] = field(default_factory=dict)
 
 
-def fill(books: Books, documents: int) -> None:
-    """Write the documents, of some 1 KB each, into an index with a replica."""
+def fill(books: Books, documents: int, size_bytes: int) -> None:
+    """Write the documents into an index with a replica."""
     settings = {"settings": {"number_of_shards": 3, "number_of_replicas": 1}}
     books.call("PUT", "/library?wait_for_active_shards=all", settings).raise_for_status()
     books.call("PUT", "/books?wait_for_active_shards=all", settings).raise_for_status()
     tls = ssl.create_default_context(cafile=books.ca)
     with httpx.Client(base_url=books.url, auth=ADMIN, verify=tls, timeout=120) as client:
         for first in range(0, documents, _BATCH):
-            lines = "".join(f'{{"index":{{}}}}\n{{"text":"{os.urandom(500).hex()}"}}\n' for _ in range(_BATCH))
+            texts = (os.urandom(size_bytes // 2).hex() for _ in range(_BATCH))
+            lines = "".join(f'{{"index":{{}}}}\n{{"text":"{text}"}}\n' for text in texts)
             client.post("/library/_bulk", content=lines, headers={"content-type": "application/x-ndjson"})
             print(f"\r{first + _BATCH:,} documents", end="", file=sys.stderr)
         client.post("/library/_flush")
@@ -154,41 +160,65 @@ async def measure(books: Books, command: list[str], log: Path) -> Result:
     )
 
 
-def run(books: Books, prepare: Callable[[Books, Path], list[str]], documents: int) -> Result:
+def profile(wall_s: float) -> dict[str, float]:
+    """Return the seconds of each sub-step over all nodes, and those before the task and between sub-steps."""
+    listed = [str(_BIN / "shardlift"), "task", "list", "books", "--json"]
+    (task,) = json.loads(subprocess.run(listed, stdout=subprocess.PIPE, check=True).stdout)["tasks"]
+
+    def span_s(begin: str, end: str) -> float:
+        return (datetime.fromisoformat(end) - datetime.fromisoformat(begin)).total_seconds()
+
+    task_s = span_s(task["created_at"], task["ended_at"])
+    steps: dict[str, float] = defaultdict(float)
+    for row in task["steps"]:
+        steps[f"{row['order']} {row['name']}"] += span_s(row["begin"], row["end"])
+    return {"before and after the task": wall_s - task_s, **steps, "between sub-steps": task_s - sum(steps.values())}
+
+
+def run(books: Books, prepare: Callable[[Books, Path], list[str]], documents: int, size_bytes: int) -> Result:
     """Upgrade the cluster once, as new and with this many documents."""
     books.ready()
-    fill(books, documents)
+    fill(books, documents, size_bytes)
     with tempfile.TemporaryDirectory() as temporary:
         folder = Path(temporary)
         try:
-            return asyncio.run(measure(books, prepare(books, folder), folder / "log"))
+            result = asyncio.run(measure(books, prepare(books, folder), folder / "log"))
         except RuntimeError as error:
             sys.exit(f"{error}: {(folder / 'log').read_text()[-3000:]}")
+        said = [line for line in (folder / "log").read_text().splitlines() if line.startswith("the host of")]
+        print(*said, f"{prepare.__name__}: {result.wall_s:.0f} s", sep="\n", file=sys.stderr)
+        return result if prepare is by_playbook else replace(result, parts_s=profile(result.wall_s))
 
 
-def show(results: dict[str, Result]) -> None:
-    table = Table("", *results)
-    rows: dict[str, Callable[[Result], str]] = {
-        "wall, s": lambda one: f"{one.wall_s:.0f}",
-        "each node away, s": lambda one: ", ".join(f"{away:.0f}" for away in one.away_s),
-        "requests": lambda one: f"{one.sent:,}",
-        "failed at the first try": lambda one: f"{one.failed_at_first:,}",
-        "failed after retries": lambda one: f"{one.failed:,}",
-        "lost writes": lambda one: f"{one.lost:,}",
-        "sent by the hosts, MiB": lambda one: f"{one.sent_bytes / 2**20:.0f}",
+def show(title: str, results: Mapping[str, Sequence[Result]]) -> None:
+    """Print medians, except for failures: each one counts."""
+    table = Table("", *results, title=title)
+    middle: dict[str, Callable[[Result], float]] = {
+        "wall, s": lambda one: one.wall_s,
+        "a node is away, s": lambda one: fmean(one.away_s),
+        "sent by the hosts, MiB": lambda one: one.sent_bytes / 2**20,
+        "requests": lambda one: one.sent,
+        "failed at the first try": lambda one: one.failed_at_first,
     }
-    for title, value in rows.items():
-        table.add_row(title, *map(value, results.values()))
+    for name, value in middle.items():
+        table.add_row(name, *(f"{median(map(value, runs)):,.1f}" for runs in results.values()))
+    table.add_row("failed after retries", *(str(sum(one.failed for one in runs)) for runs in results.values()))
+    table.add_row("lost writes", *(str(sum(one.lost for one in runs)) for runs in results.values()), end_section=True)
+    for part in dict.fromkeys(part for runs in results.values() for part in runs[0].parts_s):
+        spent = ([one.parts_s[part] for one in runs if one.parts_s] for runs in results.values())
+        table.add_row(f"{part}, s", *(f"{median(some):.1f}" if some else "" for some in spent))
     Console(highlight=False, width=None if sys.stdout.isatty() else 120).print(table)
-    walls = [result.wall_s for result in results.values()]
-    ratios = " and ".join(f"{wall_s / walls[0]:.2f}" for wall_s in walls[1:])
-    print(f"Shardlift took {ratios} of the playbook's time")
 
 
 def main() -> None:
+    ways = {"playbook": by_playbook, "shardlift": by_shardlift, "no-rehearse": without_rehearsal}
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--documents", type=int, default=100_000, help="documents of 1 KB in the cluster")
+    parser.add_argument("--documents", type=int, default=100_000, help="documents of 1 KB in the larger cluster")
+    parser.add_argument("--clusters", nargs="+", choices=("larger", "small"), default=("larger", "small"))
+    parser.add_argument("--ways", nargs="+", choices=ways, default=list(ways))
+    parser.add_argument("--rounds", type=int, default=3)
     given = parser.parse_args()
+    sizes = {"larger": (given.documents, 1000), "small": (20_000, 20)}
     with ExitStack() as stack:
         rack = own_rack()
         if rack.is_running:
@@ -196,12 +226,11 @@ def main() -> None:
         else:
             rack = stack.enter_context(temporary_rack(len(HOSTS)))
         books = open_books(rack)
-        ways = {
-            "Ansible playbook": by_playbook,
-            "Shardlift": by_shardlift,
-            "Shardlift, --no-rehearse": without_rehearsal,
-        }
-        show({title: run(books, prepare, given.documents) for title, prepare in ways.items()})
+        for cluster in given.clusters:
+            results: dict[str, list[Result]] = defaultdict(list)
+            for way in given.ways * given.rounds:
+                results[way].append(run(books, ways[way], *sizes[cluster]))
+            show("{:,} documents of {} bytes".format(*sizes[cluster]), results)
 
 
 if __name__ == "__main__":
