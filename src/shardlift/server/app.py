@@ -23,9 +23,7 @@ from shardlift.server.css import snapshots as css_snapshots
 from shardlift.server.css import upgrades as css_upgrades
 from shardlift.server.css.pages import DetailPages
 from shardlift.server.docs import CSS_ERRORS, NATIVE_ERRORS, install_docs
-from shardlift.server.errors import (
-    ApiError,
-)
+from shardlift.server.errors import ApiError
 from shardlift.server.waiting import Waiting
 from shardlift.server.web import pages
 from shardlift.server.web.live import Renderings
