@@ -130,4 +130,4 @@ def _show(report: Report, say: Say, *, as_json: bool) -> None:
         table.add_row(words, f"{value:,}" if isinstance(value, int) else str(value))
     console = Console(highlight=False)
     console.print(table)
-    console.print(Text(report.sentence, style="bold"))
+    console.print(Text(report.sentence, style="bold"), soft_wrap=True)
