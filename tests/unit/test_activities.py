@@ -66,6 +66,7 @@ def test_a_log_gets_a_line_when_work_begins_and_when_it_ends(capsys) -> None:
         "the host of n1 gets it ...",
         "the host of n1 gets it: 12 s",
         "the host of n2 gets it ...",
+        "the host of n2 gets it: 0.0 s",
     ]
 
 

@@ -28,7 +28,9 @@ def post_watched(client: Client, cluster: str, *path: str, body: Document) -> Do
 
     live = Live(get_renderable=view.render, console=view.console, transient=True)
     with live if view.console.is_terminal else nullcontext():
-        return client.post_slow("clusters", cluster, *path, body=body, meanwhile=look)
+        answer = client.post_slow("clusters", cluster, *path, body=body, meanwhile=look)
+        view.end()
+    return answer
 
 
 class ActivityView:
@@ -37,18 +39,22 @@ class ActivityView:
     def __init__(self, console: Console) -> None:
         self.console = console
         self._begun_s = time.monotonic()
-        self._running: list[Document] = []
+        self._last: list[Document] = []
         self._said: set[tuple[int, bool]] = set()
 
     def show(self, activities: list[Document]) -> None:
-        self._running = [one for one in activities if not one["ended"]]
+        self._last = activities
         for number, one in enumerate(activities):
             if (number, one["ended"]) not in self._said and (one["ended"] or not self.console.is_terminal):
                 self._said.add((number, one["ended"]))
                 self.console.print(Text(_line(one, f": {duration(one['took_s'])}" if one["ended"] else " ...")))
 
+    def end(self) -> None:
+        """The answer is there, so all work has ended since the last look."""
+        self.show([one | {"ended": True} for one in self._last])
+
     def render(self) -> Text:
-        running = self._running  # another thread draws
+        running = [one for one in self._last if not one["ended"]]
         lines = [_line(one, f" ... {duration(one['took_s'])}") for one in running[:_LIVE_MAX]]
         more = f"{len(running) - len(lines)} more hosts work; " if len(running) > len(lines) else ""
         return Text("\n".join([*lines, f"{more}{duration(time.monotonic() - self._begun_s)} so far"]))
