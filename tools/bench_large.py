@@ -93,8 +93,8 @@ def upgrade(home: Path, nodes: int, seconds: float, rounds: int) -> None:
         client = stack.enter_context(httpx.Client(headers={"X-Auth-Token": login["token"]}, timeout=600))
 
         def now() -> tuple[float, float, float]:
-            asked = {"after_revision": 10**9, "wait_s": 0, "changed_only": True}
-            found = client.get(f"{login['url']}/api/v1/tasks/{task['task_id']}", params=asked).json()
+            asked = {"after_revision": 10**6, "wait_s": 0, "changed_only": True}
+            found = client.get(f"{login['url']}/api/v1/tasks/{task['task_id']}", params=asked).raise_for_status().json()
             return found["nodes_completed"], time.monotonic(), sum(server.cpu_times()[:2])
 
         sums = {False: [0.0] * 3, True: [0.0] * 3}

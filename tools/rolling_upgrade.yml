@@ -29,10 +29,12 @@
     - name: Stop the node
       ansible.builtin.raw: sudo systemctl stop opensearch
       changed_when: true
+    # The old package has added lines to jvm.options, so dpkg would keep it. The new version does not start with that file.
     - name: Install the new version
       ansible.builtin.raw: >-
+        sudo rm /etc/opensearch/jvm.options &&
         sudo DEBIAN_FRONTEND=noninteractive apt-get install --yes --option Dpkg::Options::=--force-confold
-        opensearch={{ version }}
+        --option Dpkg::Options::=--force-confmiss opensearch={{ version }}
       changed_when: true
     - name: Start the node
       ansible.builtin.raw: sudo sh -c 'systemctl daemon-reload && systemctl start opensearch'
