@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import importlib.readers  # noqa: F401  (as below; Python loads it when it first reads a file of a package)
 import signal
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
