@@ -115,6 +115,16 @@ def test_cluster_show_reads_the_list_of_nodes_once(shardlift: Command, start: Ca
     assert [(node["answers"], node["pid"]) for node in nodes] == [(True, 0), (False, 0), (True, 0)]
 
 
+def test_cluster_show_fails_if_no_node_answers(shardlift: Command, start: Callable[..., FakeCluster]) -> None:
+    """Scripts rely on this exit code."""
+    cluster = start()
+    assert shardlift("cluster", "adopt", "prod", cluster.url)[0] == 0
+    for server in cluster.servers.values():
+        server.shutdown()
+        server.server_close()
+    assert shardlift("cluster", "show", "prod")[0] == 1
+
+
 def test_an_adopted_cluster_is_known_until_it_is_forgotten(
     shardlift: Command, start: Callable[..., FakeCluster], monkeypatch: pytest.MonkeyPatch, fast_home: Path
 ) -> None:

@@ -27,8 +27,9 @@ class UnreachedHosts(Hosts):
             return await _process(engine, node, {member.name: member for member in await engine.nodes()})
 
     async def processes(self, nodes: Sequence[Node], members: Mapping[str, NodeSeen]) -> Sequence[ProcessSeen | None]:
-        """Ask only the nodes that are not in the cluster."""
+        """Ask only the nodes that are not in the cluster. Raises EngineError if the cluster is silent."""
         async with self._open_engine() as engine:
+            members = members or {member.name: member for member in await engine.nodes()}
             return await on_each(nodes, lambda node: _process(engine, node, members))
 
     async def prepare(self, image: Image) -> None:
