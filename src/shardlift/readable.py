@@ -1,11 +1,12 @@
-"""Numbers and times as people read them. `--json` has them as they are."""
+"""Numbers, times and lists as people read them. `--json` has them as they are."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 
 _KIB = 1024
+_NAMES_SHOWN = 5
 _SHORT_S, _MINUTE_S, _HOUR_S, _DAY_S = 10, 60, 3600, 86_400
 
 
@@ -32,6 +33,12 @@ def duration(seconds: float) -> str:
             rest = whole % unit_s // part_s
             return f"{whole // unit_s} {unit}" + (f" {rest} {part}" if rest else "")
     return f"{whole} s"
+
+
+def some(names: Sequence[str]) -> str:
+    """Join the first names, and add how many more there are."""
+    more = f" and {len(names) - _NAMES_SHOWN} more" if len(names) > _NAMES_SHOWN else ""
+    return ", ".join(names[:_NAMES_SHOWN]) + more
 
 
 def image_name(image: Mapping[str, object]) -> str:

@@ -283,13 +283,14 @@ async def test_an_observation_without_the_essential_is_an_error(essential: str) 
 async def test_waiting_is_left_to_the_engine_and_its_time_out_is_an_answer() -> None:
     late = Reply(408, json.loads((DATA / "opensearch-2.19.4" / "health.json").read_text("utf-8")))
     async with engine_on(overrides={"GET /_cluster/health": late}) as (engine, node):
-        health = await engine.health(wait_stable=True, wait_status=Health.GREEN)
+        health = await engine.health(wait_stable=True, wait_status=Health.GREEN, wait_nodes=3)
     assert health.timed_out
     assert node.asked[-1].params.items() >= {
         ("wait_for_no_relocating_shards", "true"),
         ("wait_for_no_initializing_shards", "true"),
         ("wait_for_events", "languid"),
         ("wait_for_status", "green"),
+        ("wait_for_nodes", ">=3"),
         ("timeout", "0ms"),
     }
 

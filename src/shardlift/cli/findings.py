@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 
+from shardlift.readable import some
+
 _EACH_MAX = 3
-_NAMES_MAX = 5
 
 
 def folded(findings: Iterable[Mapping[str, str]]) -> list[Mapping[str, str]]:
@@ -19,8 +20,7 @@ def folded(findings: Iterable[Mapping[str, str]]) -> list[Mapping[str, str]]:
 
 def _as_one(group: list[Mapping[str, str]]) -> Mapping[str, str]:
     first = group[0]
-    more = f" and {len(group) - _NAMES_MAX} more" if len(group) > _NAMES_MAX else ""
-    one = {**first, "subject": ", ".join(found["subject"] for found in group[:_NAMES_MAX]) + more}
+    one = {**first, "subject": some([found["subject"] for found in group])}
     for part in ("evidence", "remedy"):
         if any(found[part] != first[part] for found in group):
             one[part] = f"for {first['subject']}: {first[part]} (--json has the others)"

@@ -21,7 +21,7 @@ from shardlift.model import EngineKind, Finding, TaskStatus, UpgradePathStatus, 
 from shardlift.model.values.releases import release
 from shardlift.planning.versions import hop_allowed
 from shardlift.printed import command
-from shardlift.readable import moment, size
+from shardlift.readable import moment, size, some
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -34,7 +34,6 @@ Reindex = Annotated[
 ]
 
 _LOOK_S = 1.0
-_NAMED_MAX = 5
 _INTERRUPTED = 130
 
 
@@ -164,9 +163,7 @@ def _in_the_way(hop: Document) -> str:
 
 def rebuild_text(number: int, source: str, target: str, rebuild: Sequence[str], *, reindex: bool) -> str:
     """Return what happens before that hop, or what a person must do."""
-    named = ", ".join(rebuild[:_NAMED_MAX])
-    more = f" and {len(rebuild) - _NAMED_MAX} more" if len(rebuild) > _NAMED_MAX else ""
-    why = f"before hop {number}, on {source}: {target} cannot open {named}{more}."
+    why = f"before hop {number}, on {source}: {target} cannot open {some(rebuild)}."
     if reindex:
         return (
             f"{why} Shardlift copies each into a new index, then deletes the old one. Until then, clients cannot write"

@@ -6,6 +6,7 @@ from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext
 from shardlift.model import RetainedCopy
 from shardlift.planning.lease_wait import LEASES_RENEWED_S, behind_again, copy_rate, size_bytes, wait_pays
+from shardlift.readable import size
 
 
 async def wait_for_leases(ctx: StepContext) -> tuple[tuple[RetainedCopy, ...], dict[str, object]]:
@@ -32,7 +33,7 @@ async def wait_for_leases(ctx: StepContext) -> tuple[tuple[RetainedCopy, ...], d
         await ctx.report(
             {
                 "waiting_for": f"the engine to renew the retention leases of {len(rebuilt)} shard copies, as it does "
-                f"every 30 s; without that it would copy {size_bytes(rebuilt):,} bytes again",
+                f"every 30 s; without that it would copy about {size(size_bytes(rebuilt))} again",
                 "lease_wait_s": min(LEASES_RENEWED_S, ctx.settings.retention_lease_timeout_s),
             }
         )

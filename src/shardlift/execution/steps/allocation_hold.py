@@ -35,8 +35,8 @@ async def allocation_hold(ctx: StepContext) -> Outcome:
         return Outcome(f"Replicas wait for the node. The flush failed: {error.message}", evidence)
     if rebuilt:
         return Outcome(
-            "Replicas wait for the node to return, and all indices are flushed. Clients write so much that the engine "
-            f"may copy files of {len(rebuilt)} shard copies again.",
+            "Replicas wait for the node to return, and all indices are flushed. The engine may send the files of "
+            f"{len(rebuilt)} shard copies again, because they have had many writes lately. No data is at risk.",
             evidence,
         )
     return Outcome("Replicas wait for the node to return, and all indices are flushed.", evidence)

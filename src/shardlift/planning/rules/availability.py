@@ -7,10 +7,11 @@ from collections.abc import Iterator
 from shardlift.model import Finding, Strategy, TaskKind
 from shardlift.planning.roles import expected_data, expected_masters
 from shardlift.planning.rules.leftovers import foreign_excludes
-from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, some, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, warns
 from shardlift.planning.rules.unassigned import left_behind
 from shardlift.planning.safety import MASTERS_MIN, MINIMUM_MASTERS, electorate, lacks_voting, last_copies, shard_names
 from shardlift.planning.votes import expected_electorate, moved_masters, temporary_master_problem
+from shardlift.readable import some
 
 # The CSS contract: fewer data nodes than this cannot be upgraded through it (CSS.0074), because it empties each node.
 _DATA_NODES_MIN = 3

@@ -6,9 +6,10 @@ from collections.abc import Iterator
 from datetime import timedelta
 
 from shardlift.model import Finding, Health, NodeSeen, ShardCopy
-from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, some, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, warns
 from shardlift.planning.rules.unassigned import left_behind, unexplained_unassigned
 from shardlift.printed import command, request
+from shardlift.readable import some
 
 # Limits of the CSS load check, as its user guide gives them.
 _SEARCH_QUEUE_MAX = 1000

@@ -6,9 +6,10 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 from shardlift.model import EngineKind, Finding, HostReport, Image, IndexSeen, Version
-from shardlift.planning.rules.rule_input import RuleInput, blocks, some, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.versions import cannot_open, hop_allowed, opens_read_only
 from shardlift.printed import command, request
+from shardlift.readable import some
 from shardlift.releases.built_in import is_built_in
 
 _CERTIFICATE_S = 14 * 86_400

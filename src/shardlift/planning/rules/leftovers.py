@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from shardlift.model import ClusterSettings, Finding, TaskKind
 from shardlift.planning.allocation.filters import matches
 from shardlift.planning.allocation.limits import words
-from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, put_settings, some, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, put_settings, warns
 from shardlift.printed import request
+from shardlift.readable import some
 from shardlift.releases.removed_settings import removed_in
 
 _ENABLE = "cluster.routing.allocation.enable"

@@ -11,9 +11,10 @@ from dataclasses import dataclass
 
 from shardlift.model import EngineKind, Finding, Node
 from shardlift.planning.roles import TIERS, eligible, expected_masters, tier
-from shardlift.planning.rules.rule_input import RuleInput, blocks, some, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.safety import last_copies
 from shardlift.planning.votes import masters_at_once
+from shardlift.readable import some
 
 _TIER_NAMES = (*TIERS, "data", "without data", "masters alone")
 

@@ -7,8 +7,9 @@ from collections.abc import Iterator
 from shardlift.model import AWARENESS, EngineKind, Finding, IndexSeen, Strategy, Version
 from shardlift.planning.allocation.limits import words, zone_attribute
 from shardlift.planning.roles import expected_data
-from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, put_settings, some, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, put_settings, warns
 from shardlift.printed import request
+from shardlift.readable import some
 
 _SHARDS_MAX = "cluster.max_shards_per_node"
 _SHARDS_MAX_DEFAULT = 1000

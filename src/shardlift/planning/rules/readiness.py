@@ -8,8 +8,9 @@ from datetime import timedelta
 
 from shardlift.model import Deprecation, EngineKind, Finding, HostSeen, Image, Readiness
 from shardlift.planning.rules.leftovers import removal
-from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, some, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, warns
 from shardlift.printed import request
+from shardlift.readable import some
 from shardlift.releases.jvm_options import refused_options
 from shardlift.releases.known_faults import faults_of
 from shardlift.releases.removed_settings import RemovedSetting, removed_in

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from itertools import islice
 
 from shardlift.model import (
     Cluster,
@@ -20,8 +19,6 @@ from shardlift.model import (
     TaskKind,
 )
 from shardlift.printed import request
-
-_NAMES_SHOWN = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,12 +124,6 @@ def blocks(subject: str = "", *, reason: str, evidence: str, remedy: str, rule: 
 def warns(subject: str = "", *, reason: str, evidence: str, remedy: str, rule: str = "") -> Finding:
     """Return a finding that people should read, but that forbids nothing."""
     return Finding(rule, Severity.WARN, subject, reason, evidence, remedy)
-
-
-def some(names: list[str]) -> str:
-    """Join the first names, and add how many more there are."""
-    more = f" and {len(names) - _NAMES_SHOWN} more" if len(names) > _NAMES_SHOWN else ""
-    return ", ".join(islice(names, _NAMES_SHOWN)) + more
 
 
 def put_settings(layer: str, key: str, value: str | int | None) -> str:

@@ -10,7 +10,8 @@ from shardlift.model import AWARE_OF, FORCED_ZONES, ClusterSettings, Finding, Fo
 from shardlift.planning.allocation.limits import words
 from shardlift.planning.roles import expected_data
 from shardlift.planning.rules.placement import replicas_needed
-from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, put_settings, some, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, put_settings, warns
+from shardlift.readable import some
 
 
 def forced_zones(rule_input: RuleInput) -> ForcedZones | None:

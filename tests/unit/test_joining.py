@@ -1,0 +1,26 @@
+"""The wait for a node ends when it joins, and never lets Shardlift ask without a pause."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from shardlift.execution.joining import another_joins
+from tests.worlds import Lab
+
+VIRTUAL_TIME = True
+
+
+@pytest.mark.parametrize(("joins_in_s", "answered", "waited_s"), [(0.7, True, 0.7), (9, True, 2), (0.7, False, 2)])
+async def test_the_wait_ends_with_the_join_or_after_two_seconds(lab: Lab, joins_in_s, answered, waited_s) -> None:
+    engine = lab.service.backend.engine(lab.cluster)
+    elected = await engine.elected()
+    node = next(one for name, one in lab.world.nodes.items() if name != elected)
+    lab.world.stop(node)
+    members = await engine.nodes() if answered else None
+    node.boot_s = joins_in_s
+    lab.world.start(node)
+    begun_s = lab.clock.elapsed_s()  # virtual
+    joined = await another_joins(SimpleNamespace(engine=engine, clock=lab.clock), members)
+    assert (joined, lab.clock.elapsed_s() - begun_s) == (waited_s < 2, pytest.approx(waited_s, abs=0.1))
