@@ -48,12 +48,13 @@ def test_the_balancing_runs_with_the_old_recovery_limit() -> None:
 
 
 def test_the_eta_ends_the_balancing_when_the_task_does() -> None:
-    task = fast(balancing=FinalBalancing(10**9, 0), balancing_max_s=600.0)
+    task = fast(balancing=FinalBalancing(100_000, 0), balancing_max_s=600.0)
     assert balancing_s(task) == 600
     found = eta(task, now_of(task))
     assert found is not None
     assert found.high_s - found.left_s < NODE_S, "a time limit is certain"
     assert balancing_s(fast(balancing=FinalBalancing(1000, 0), balancing_max_s=600.0)) == 10
+    assert balancing_s(fast(balancing=FinalBalancing(10**9, 0), balancing_max_s=600.0)) == 0, "nobody waits for it"
 
 
 def test_after_the_last_node_only_the_balancing_remains() -> None:

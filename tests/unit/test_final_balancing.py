@@ -10,7 +10,7 @@ import pytest
 from shardlift.engine.protocol import Engine
 from shardlift.execution.cluster_settings import restore_cluster
 from shardlift.execution.undo_log import UndoLog
-from shardlift.model import HealthSeen
+from shardlift.model import ClusterSettings, FinalBalancing, HealthSeen, Recovery
 from shardlift.trials.time import VirtualClock
 from tests.observations import seen
 
@@ -43,6 +43,12 @@ class Balancing:
         relocating = 0 if between or not self.rounds else 2
         return replace(seen().health, relocating=relocating, timed_out=not ends)
 
+    async def settings(self) -> ClusterSettings:
+        return seen().settings
+
+    async def recoveries(self) -> tuple[Recovery, ...]:
+        return ()
+
 
 @pytest.mark.parametrize("rounds", [0, 1, 2, 5, 8])
 async def test_a_moment_without_moves_is_not_the_end(rounds: int) -> None:
@@ -59,3 +65,12 @@ async def test_the_wait_has_a_time_limit() -> None:
     await restore_cluster(cast("UndoLog", Nothing()), cast("Engine", engine), clock, timeout_s=60)
     assert clock.elapsed_s() == pytest.approx(60)
     assert max(engine.waits) <= 10
+
+
+@pytest.mark.parametrize(("size_gib", "waited_s", "said"), [(40, 600, ""), (400, 0, "for about 2 h 50 min")])
+async def test_nobody_waits_for_a_balancing_that_cannot_end_in_time(size_gib: int, waited_s: float, said: str) -> None:
+    clock = VirtualClock()
+    engine, balancing = cast("Engine", Balancing(clock, 1000)), FinalBalancing(size_gib << 30, 1)
+    notes = await restore_cluster(cast("UndoLog", Nothing()), engine, clock, timeout_s=600, balancing=balancing)
+    assert clock.elapsed_s() == pytest.approx(waited_s)
+    assert "".join(notes).partition(", ")[2] == said

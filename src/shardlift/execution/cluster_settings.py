@@ -8,10 +8,13 @@ from shardlift.clock import Clock
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
 from shardlift.execution.undo_log import UndoLog
-from shardlift.model import AWARE_OF, FORCED_ZONES, REBALANCE, RECOVERIES, ForcedZones, Plan
+from shardlift.model import AWARE_OF, FORCED_ZONES, REBALANCE, RECOVERIES, FinalBalancing, ForcedZones, Plan
 from shardlift.planning.allocation.limits import words
+from shardlift.planning.final_balancing import worth_waiting
+from shardlift.planning.lease_wait import copy_rate
 from shardlift.planning.rules.zones import not_apart
 from shardlift.planning.runbook import recoveries_at_once
+from shardlift.readable import duration
 
 _LONG_POLL_S = 10.0
 _STABLE_TIMES = 2
@@ -45,13 +48,19 @@ async def restore_cluster(
     clock: Clock,
     timeout_s: float,
     report: Callable[[str], Awaitable[None]] = _silent,
+    *,
+    balancing: FinalBalancing | None = None,
 ) -> tuple[str, ...]:
-    """Restore all settings, and wait up to `timeout_s` until the cluster is stable.
+    """Restore all settings, and wait up to `timeout_s` until the cluster is stable, unless `balancing` is far too long.
 
     `report` gets the reason for the wait. Return notes about settings that others have changed. An unstable cluster at
     the end is no failure: it misses nothing, and the engine continues to balance shards.
     """
     notes = await undo_log.restore()
+    if timeout_s and balancing is not None and balancing.size_bytes:
+        takes_s = balancing.size_bytes / copy_rate(await engine.settings(), await engine.recoveries())
+        if not worth_waiting(takes_s, timeout_s):
+            return *notes, f"the engine balances the shards by itself now, for about {duration(takes_s)}"
     end_s = clock.elapsed_s() + timeout_s
     # Between two rounds of balancing nothing moves for a moment, and the wait ends too early. So the cluster must be
     # stable twice in a row: before the second answer, the engine begins the next round.

@@ -525,11 +525,10 @@ class Executor:
     async def _restore(self, *, timeout_s: float) -> tuple[str, ...]:
         """Restore cluster settings and the load balancer. What fails stays in the undo log; the runner tries again."""
         context = self._context
+        restore = partial(restore_cluster, self._undo_log, context.engine, context.clock, timeout_s, self._last.report)
         notes: tuple[str, ...] = ()
         try:
-            notes = await self._retry(
-                lambda: restore_cluster(self._undo_log, context.engine, context.clock, timeout_s, self._last.report)
-            )
+            notes = await self._retry(partial(restore, balancing=self._task.plan.balancing))
         except EngineError as error:
             notes = (f"settings are not restored yet ({error.message}); Shardlift tries again",)
         try:

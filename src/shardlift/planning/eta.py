@@ -5,7 +5,7 @@
   nodes move. If only the number of copies is known, the copies per second count.
 - A spare node boots once. At its end it is evacuated, or stopped if a node takes over its data folder.
 - After the last node, the engine moves copies at the recovery limit from before the task, a few at a time. The task
-  waits for that no longer than the plan says.
+  waits for that no longer than the plan says, and not at all if that is far too short.
 - Waits for retention leases (sub-step 4) count separately. Later nodes wait only if clients still write that fast.
 - Nobody knows how long people take (a pause, an approval, gates), so that does not count. The time until the
   maintenance window opens does.
@@ -23,6 +23,7 @@ from statistics import fmean
 from shardlift.model.plan import NodePlan
 from shardlift.model.sub_step import AT_ONCE, SubStep
 from shardlift.model.task import StepRow, StepStatus, Task
+from shardlift.planning.final_balancing import worth_waiting
 
 _DRAIN, _HOLD, _SHUTDOWN = SubStep.DATA_MIGRATION, SubStep.ALLOCATION_HOLD, SubStep.NODE_SHUTDOWN
 _REPLACED, _BOOT = SubStep.NODE_REPLACEMENT, SubStep.NODE_START
@@ -179,7 +180,7 @@ def _final_balancing(task: Task, drain: _Took | None, paces: _Paces, now: dateti
     mean_s, deviation_s = _balancing_takes(task, drain, paces)
     most_s = task.plan.balancing_max_s
     if most_s is not None and mean_s > most_s:
-        mean_s, deviation_s = most_s, 0.0
+        mean_s, deviation_s = most_s if worth_waiting(mean_s, most_s) else 0.0, 0.0
     last = None
     if all(row.status is StepStatus.SUCCESS or row.work_done for row in task.steps):
         last = max((at for row in task.steps if (at := row.done_at)), default=None)

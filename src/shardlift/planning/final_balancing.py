@@ -18,6 +18,8 @@ _AT_ONCE, _AT_ONCE_DEFAULT = "cluster.routing.allocation.cluster_concurrent_reba
 _UNEVEN = 2
 # Only the ETA depends on it, and with a thousand nodes each move costs some milliseconds.
 _BALANCED_MAX = 2_000
+# The estimate may be twice the truth.
+_ERROR_MAX = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +51,11 @@ def final_balancing(state: State, settings: ClusterSettings, *, aware: bool) -> 
     # -1 is no limit.
     rounds = math.ceil(count / at_once) if at_once > 0 else min(count, 1)
     return FinalBalancing(_busiest(parted) + _busiest(evened), rounds)
+
+
+def worth_waiting(takes_s: float, limit_s: float) -> bool:
+    """Whether the balancing may end within the limit. Otherwise a task would wait, and still leave moving shards."""
+    return takes_s <= _ERROR_MAX * limit_s
 
 
 def _busiest(moves: Iterable[_Moved]) -> int:
