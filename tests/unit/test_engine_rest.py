@@ -240,6 +240,13 @@ async def test_the_readiness_of_elasticsearch() -> None:
     assert list(ready.unread) == ["/_nodes/settings,jvm"]
 
 
+async def test_a_master_has_a_minute_for_the_metadata_of_a_large_cluster() -> None:
+    async with engine_on() as (engine, node):
+        await engine.observe()
+    limits_ms = {one.path: int(one.params.get("master_timeout", "0").removesuffix("ms")) for one in node.asked}
+    assert limits_ms["/_cluster/state/metadata"] > 5000 > limits_ms["/_cluster/settings"]
+
+
 async def test_a_safety_check_reads_neither_templates_nor_deprecations() -> None:
     async with engine_on() as (engine, node):
         assert (await engine.observe()).readiness is None

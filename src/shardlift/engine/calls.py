@@ -10,6 +10,7 @@ from shardlift.model import Health, IndexBody, Move, ShardCopy
 
 _VOTING_TIMEOUT = "4s"  # an election takes about one second
 _FLUSH_PATIENCE_S = 120.0
+_STATE_PATIENCE_S = 50.0  # a master builds the mappings of all indices, though the filter drops them
 _PAUSE_S = 120
 _SNAPSHOT_PATIENCE_S = 30.0
 _SCROLL = "10m"
@@ -192,7 +193,7 @@ def metadata(*, templates: bool) -> Call:
     # Beats writes a thousand names into this setting of each index, and no rule reads it.
     wanted = f"{_fields('metadata.', fields)},-metadata.indices.*.settings.*default_field"
     params = {"flat_settings": "true", "filter_path": wanted}
-    return Call("GET", "/_cluster/state/metadata", params, master=True)
+    return Call("GET", "/_cluster/state/metadata", params, patience_s=_STATE_PATIENCE_S, master=True)
 
 
 def heard_of(node: str) -> Call:

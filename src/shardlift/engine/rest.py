@@ -86,8 +86,8 @@ class RestEngine(Engine):
     async def observe(self, *, readiness: bool = False, backups: bool = False) -> Observation:
         at = datetime.now(UTC)
         state_call = calls.metadata(templates=readiness)
-        health, members, routing, metadata, settings, stats, running, work, listings = await asyncio.gather(
-            self.health(),
+        health = await self.health()  # first, so that the call with more patience goes to a node that answers
+        members, routing, metadata, settings, stats, running, work, listings = await asyncio.gather(
             self._members(),
             self._ask(calls.ROUTING, lambda state: (parse.copies(state), parse.node_names(state))),
             self._transport.ask(state_call),
