@@ -1,7 +1,8 @@
 """Upgrade the same secured cluster on real hosts with an Ansible playbook and with Shardlift, and compare both.
 
 The playbook, `rolling_upgrade.yml`, follows the documented rolling procedure. A client writes and searches meanwhile.
-There are two clusters: one with documents of 1 KB, and a small one. All ways take turns, and medians count.
+There are two clusters: one with documents of 1 KB, and a small one that also has an index without replicas.
+All ways take turns, and medians count. The upgrade with rehearsals runs only in the first round.
 The hosts are those of `make test-hosts`, and this needs root as well.
 """
 
@@ -37,6 +38,8 @@ from shardlift.demo.verify import verify_probe
 
 TARGET = "3.4.0"
 _BIN = Path(sys.executable).parent
+# To measure another release, name its command here.
+_PROGRAM = os.environ.get("BENCH_PROGRAM", str(_BIN / "shardlift"))
 _LOOK_S = 0.25
 _BATCH = 5000
 
@@ -55,15 +58,24 @@ class Result:
     parts_s: Mapping[str, float] = field(default_factory=dict)
 
 
-def fill(books: Books, documents: int, size_bytes: int) -> None:
-    """Write the documents into an index with a replica."""
-    settings = {"settings": {"number_of_shards": 3, "number_of_replicas": 1}}
-    books.call("PUT", "/library?wait_for_active_shards=all", settings).raise_for_status()
-    books.call("PUT", "/books?wait_for_active_shards=all", settings).raise_for_status()
+@dataclass(frozen=True, slots=True)
+class Content:
+    """What a cluster holds. `used`: the indices of the client, with their numbers of replicas."""
+
+    documents: int
+    size_bytes: int
+    used: Mapping[str, int]
+
+
+def fill(books: Books, content: Content) -> None:
+    """Create the indices, and write the documents into one with a replica."""
+    for name, replicas in {"library": 1, **content.used}.items():
+        settings = {"settings": {"number_of_shards": 3 if replicas else 1, "number_of_replicas": replicas}}
+        books.call("PUT", f"/{name}?wait_for_active_shards=all", settings).raise_for_status()
     tls = ssl.create_default_context(cafile=books.ca)
     with httpx.Client(base_url=books.url, auth=ADMIN, verify=tls, timeout=120) as client:
-        for first in range(0, documents, _BATCH):
-            texts = (os.urandom(size_bytes // 2).hex() for _ in range(_BATCH))
+        for first in range(0, content.documents, _BATCH):
+            texts = (os.urandom(content.size_bytes // 2).hex() for _ in range(_BATCH))
             lines = "".join(f'{{"index":{{}}}}\n{{"text":"{text}"}}\n' for text in texts)
             client.post("/library/_bulk", content=lines, headers={"content-type": "application/x-ndjson"})
             print(f"\r{first + _BATCH:,} documents", end="", file=sys.stderr)
@@ -99,10 +111,9 @@ def by_shardlift(books: Books, folder: Path, *options: str) -> list[str]:
         "SHARDLIFT_CLUSTER_PASSWORD": LOGIN[1],
         "SHARDLIFT_SSH_CONFIG": f"{books.rack.home}/ssh_config",
     }
-    command = str(_BIN / "shardlift")
     login = ("--user", LOGIN[0], "--ca", str(books.ca), "--ssh", "ops@")
-    subprocess.run([command, "cluster", "adopt", "books", books.url, *login], stdout=subprocess.DEVNULL, check=True)
-    return [command, "upgrade", "books", "--to", f"opensearch:{TARGET}", "--no-canary", "--watch", *options]
+    subprocess.run([_PROGRAM, "cluster", "adopt", "books", books.url, *login], stdout=subprocess.DEVNULL, check=True)
+    return [_PROGRAM, "upgrade", "books", "--to", f"opensearch:{TARGET}", "--no-canary", "--watch", *options]
 
 
 def without_rehearsal(books: Books, folder: Path) -> list[str]:
@@ -130,11 +141,11 @@ async def watch(url: str, over: asyncio.Event) -> float:
     return away_s
 
 
-async def measure(books: Books, command: list[str], log: Path) -> Result:
+async def measure(books: Books, content: Content, command: list[str], log: Path) -> Result:
     """Run the command while a client writes and searches."""
     urls = [f"https://{address(name)}:9200" for name in HOSTS]
     async with ClusterClient(urls, login=ADMIN, tls=ssl.create_default_context(cafile=books.ca)) as client:
-        probe, over = Probe(client, ["books"]), asyncio.Event()
+        probe, over = Probe(client, list(content.used)), asyncio.Event()
         running = asyncio.create_task(probe.run(over))
         watching = [asyncio.create_task(watch(url, over)) for url in urls]
         await probe.warm.wait()
@@ -162,7 +173,7 @@ async def measure(books: Books, command: list[str], log: Path) -> Result:
 
 def profile(wall_s: float) -> dict[str, float]:
     """Return the seconds of each sub-step over all nodes, and those before the task and between sub-steps."""
-    listed = [str(_BIN / "shardlift"), "task", "list", "books", "--json"]
+    listed = [_PROGRAM, "task", "list", "books", "--json"]
     (task,) = json.loads(subprocess.run(listed, stdout=subprocess.PIPE, check=True).stdout)["tasks"]
 
     def span_s(begin: str, end: str) -> float:
@@ -175,14 +186,14 @@ def profile(wall_s: float) -> dict[str, float]:
     return {"before and after the task": wall_s - task_s, **steps, "between sub-steps": task_s - sum(steps.values())}
 
 
-def run(books: Books, prepare: Callable[[Books, Path], list[str]], documents: int, size_bytes: int) -> Result:
-    """Upgrade the cluster once, as new and with this many documents."""
+def run(books: Books, prepare: Callable[[Books, Path], list[str]], content: Content) -> Result:
+    """Upgrade the cluster once, as new and with this content."""
     books.ready()
-    fill(books, documents, size_bytes)
+    fill(books, content)
     with tempfile.TemporaryDirectory() as temporary:
         folder = Path(temporary)
         try:
-            result = asyncio.run(measure(books, prepare(books, folder), folder / "log"))
+            result = asyncio.run(measure(books, content, prepare(books, folder), folder / "log"))
         except RuntimeError as error:
             sys.exit(f"{error}: {(folder / 'log').read_text()[-3000:]}")
         said = [line for line in (folder / "log").read_text().splitlines() if line.startswith("the host of")]
@@ -218,7 +229,10 @@ def main() -> None:
     parser.add_argument("--ways", nargs="+", choices=ways, default=list(ways))
     parser.add_argument("--rounds", type=int, default=3)
     given = parser.parse_args()
-    sizes = {"larger": (given.documents, 1000), "small": (20_000, 20)}
+    contents = {
+        "larger": Content(given.documents, 1000, {"books": 1}),
+        "small": Content(20_000, 20, {"books": 1, "notes": 0}),
+    }
     with ExitStack() as stack:
         rack = own_rack()
         if rack.is_running:
@@ -226,11 +240,11 @@ def main() -> None:
         else:
             rack = stack.enter_context(temporary_rack(len(HOSTS)))
         books = open_books(rack)
-        for cluster in given.clusters:
+        for content in map(contents.__getitem__, given.clusters):
             results: dict[str, list[Result]] = defaultdict(list)
-            for way in given.ways * given.rounds:
-                results[way].append(run(books, ways[way], *sizes[cluster]))
-            show("{:,} documents of {} bytes".format(*sizes[cluster]), results)
+            for way in [*given.ways, *[way for way in given.ways if way != "shardlift"] * (given.rounds - 1)]:
+                results[way].append(run(books, ways[way], content))
+            show(f"{content.documents:,} documents of {content.size_bytes} bytes", results)
 
 
 if __name__ == "__main__":
