@@ -17,7 +17,7 @@ from shardlift.environment_file import variables
 from shardlift.errors import UsageError
 from shardlift.home import SYSTEM_HOME, SYSTEM_SETTINGS, default_home, home_named, warn
 from shardlift.model.values import listed
-from shardlift.model.values.numbers import duration, number, size
+from shardlift.model.values.numbers import duration, number, size, whole_days
 from shardlift.model.values.paths import expanded
 from shardlift.reading import content_of
 
@@ -42,7 +42,7 @@ _OTHER_NAMES = frozenset(
 _UNITS: Mapping[str, Callable[[str], object]] = {
     "_per_s": number,
     "_s": duration,
-    "_days": lambda text: duration(text, "d"),
+    "_days": whole_days,
     "_mib": lambda text: size(text, "mib"),
     "_bytes": size,
     "_file": expanded,

@@ -35,6 +35,15 @@ async def test_the_server_knows_the_work_on_hosts_until_it_answers(tmp_path: Pat
     assert activities.of("one") == ()
 
 
+async def test_a_host_says_that_its_rehearsal_still_counts(tmp_path: Path) -> None:
+    report = replace(HOST, installed=Installed("deb", "opensearch", "2.19.4", "installed"))
+    _, nodes = remote(tmp_path, inspect=[report], read=[b""], rehearse=[Rehearsal(starts=True, earlier=True)])
+    activities = Activities()
+    with activities.recording("one"):
+        await nodes.inspect([NODE], NEW)
+        assert activities.of("one")[-1].what == f"has rehearsed {NEW.reference} before, and nothing has changed"
+
+
 def gets(node: str, took_s: float, *, ended: bool) -> dict[str, object]:
     return {"node": node, "what": "gets it", "took_s": took_s, "ended": ended}
 

@@ -65,6 +65,7 @@ def test_settings_are_read_as_people_write_them(
     ("name", "typed", "problem"),
     [
         ("BOOT_TIMEOUT_S", "15x", "BOOT_TIMEOUT_S is not valid: '15x' is not a time span; write it as 90s, 15m"),
+        ("TASK_DAYS", "12h", "TASK_DAYS is not valid: '12h' is not a whole number of days"),
         ("HEAP_MIB", "big", "HEAP_MIB is not valid: 'big' is not a size"),
         ("OIDC_ISSUER", "https://id.example.com", "OIDC_CLIENT_SECRET_FILE is not valid: nobody could sign in"),
     ],

@@ -8,6 +8,7 @@ from typing import Annotated
 
 import typer
 
+from shardlift.cli.activities import post_watched
 from shardlift.cli.options import ByHand, ClusterRef, Gate, HostCommand, Window, policy_body, types_of
 from shardlift.cli.output import AsJson, print_json, say
 from shardlift.cli.session import client_of, session_of
@@ -122,12 +123,12 @@ def _begin(
 ) -> None:
     client = client_of(context)
     if check:
-        report = client.post("clusters", ref, move, "checks", body=body)
+        report = post_watched(client, ref, move, "checks", body=body)
         if as_json:
             print_json(report)
         else:
             print_report(client, report)
         raise typer.Exit(RefusedError.exit_code if report["plan"] is None else 0)
     say(f"checking {ref} ...")
-    task = client.post("clusters", ref, move, body=body)
+    task = post_watched(client, ref, move, body=body)
     raise typer.Exit(begin_or_watch(session_of(context), task, watch=watch, as_json=as_json))

@@ -54,12 +54,12 @@ class Activities:
 
 
 @contextmanager
-def doing(node: str, what: str) -> Iterator[None]:
+def doing(node: str, what: str) -> Iterator[Activity]:
     """Say what the host of the node does while the body runs. Without a request that records it, nothing happens."""
     activity = Activity(node, what)
     if (recorded := _recorded.get()) is not None:
         recorded.append(activity)
     try:
-        yield
+        yield activity
     finally:
         activity.ended_s = time.monotonic()

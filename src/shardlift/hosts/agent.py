@@ -164,7 +164,7 @@ class HostAgent(NodeAgent):
         words = ("rehearse", unit, package, version)
         answer = Answer(await self._call(*words, stdin=_archive(files), timeout_s=_REHEARSED_S))
         starts = {"yes": True, "no": False}.get(answer.text("starts"))
-        return Rehearsal(starts, answer.text("cause"))
+        return Rehearsal(starts, answer.text("cause"), earlier=answer.text("earlier") == "yes")
 
     async def staged(self, package: str, version: str) -> frozenset[str]:
         """Return which files of this release are staged, as `receive` names them."""

@@ -72,8 +72,11 @@ class Units(AgentDriver, Revertible):
             if rehearse is None or report.installed.version == str(rehearse.version):
                 return report
             async with turns[node.address]:
-                with doing(node.name, f"rehearses the start with {rehearse.reference}"):
-                    return replace(report, rehearsal=await self._rehearse(node, report, rehearse))
+                with doing(node.name, f"rehearses the start with {rehearse.reference}") as activity:
+                    rehearsal = await self._rehearse(node, report, rehearse)
+                    if rehearsal.earlier:
+                        activity.what = f"has rehearsed {rehearse.reference} before, and nothing has changed"
+            return replace(report, rehearsal=rehearsal)
 
         return {node.name: report for node, report in zip(nodes, await on_each(nodes, on), strict=True)}
 

@@ -27,6 +27,7 @@ class Rehearsal:
     `starts`: None if nobody knows. `cause`: why it does not start, in the engine's own words, or why nobody knows.
     `restarts`: whether the copy starts with the present version; None if unknown or not asked. `changes`: what
     Shardlift changes in people's files for the target. `diffs`: the same as unified diffs, without passwords.
+    `earlier`: no copy had to start, because one did within a day, and nothing has changed since.
     """
 
     starts: bool | None
@@ -34,6 +35,7 @@ class Rehearsal:
     restarts: bool | None = None
     changes: tuple[str, ...] = ()
     diffs: tuple[str, ...] = ()
+    earlier: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,8 +10,10 @@ from shardlift.clock import Clock
 from shardlift.engine.protocol import Engine
 from shardlift.errors import DriverError, EngineError, RefusedError
 from shardlift.execution.backend import Backend
+from shardlift.hosts.activity import doing
+from shardlift.hosts.at_once import on_each
 from shardlift.hosts.protocol import Machines, Owner, able
-from shardlift.model import Cluster, Finding, Forecast, Image, Observation, Severity, TaskKind
+from shardlift.model import Cluster, Finding, Forecast, Image, NewHost, Observation, Severity, TaskKind
 from shardlift.planning.blocked_copies import not_asked_finding, refused_findings
 from shardlift.planning.dry_run import plan_and_forecast
 from shardlift.planning.rules.rule_input import RuleInput
@@ -77,7 +79,12 @@ async def _seen(engine: Engine, cluster: Cluster, clock: Clock, *, readiness: bo
 
 async def _rule_input(seen: Observation, backend: Backend, cluster: Cluster, image: Image, intent: Intent) -> RuleInput:
     driver, nodes = backend.hosts(cluster), {node.name: node for node in cluster.nodes}
-    new_hosts = {name: await driver.survey(nodes[name], host) for name, host in intent.hosts.items()}
+
+    async def survey(name: str) -> NewHost:
+        with doing(name, f"is compared with {intent.hosts[name]}"):
+            return await driver.survey(nodes[name], intent.hosts[name])
+
+    new_hosts = dict(zip(intent.hosts, await on_each(intent.hosts, survey), strict=True))
     for name, host in new_hosts.items():
         if host.model and name in seen.members:
             raise DriverError(

@@ -242,7 +242,9 @@ class Service:
         async with self._maker.owned(cluster.id) as lease:
             await self._adoption.forget(cluster, lease, force=force)
 
-    async def clusters(self, project_id: str | None = None, *, start: int = 1, limit: int = 1000) -> Page[Cluster]:
+    async def clusters(
+        self, project_id: str | None = None, *, start: int = 1, limit: int | None = 1000
+    ) -> Page[Cluster]:
         total, items = await self.store.clusters(project_id, start, limit)
         return Page(total, items)
 
@@ -345,7 +347,9 @@ class Service:
 
     async def check_move(self, request: Move, project_id: str | None = None) -> CheckReport:
         """Check what `move` would do. Changes nothing."""
-        return await self._node_work.check(await self.cluster(request.cluster_id, project_id), request)
+        cluster = await self.cluster(request.cluster_id, project_id)
+        with self.activities.recording(cluster.id):
+            return await self._node_work.check(cluster, request)
 
     async def _submit(self, cluster: Cluster, image: Image, intent: Intent, keep: Keep) -> Task:
         require_free(cluster)

@@ -229,16 +229,21 @@ async def test_a_rehearsal_says_whether_the_node_would_start(agent, host):
 
 
 async def test_a_rehearsal_counts_until_a_file_changes(agent, host):
-    async def started_at() -> str:
-        """Rehearse as a check does, and return when the newest copy had started."""
+    async def counts_still() -> bool:
+        """Rehearse as a check does, and return whether no copy had to start."""
         await agent.stage(PACKAGE, NEW)
-        assert cause(await agent.rehearse(UNIT, PACKAGE, NEW, await options(agent, NEW))) is None
+        rehearsal = await agent.rehearse(UNIT, PACKAGE, NEW, await options(agent, NEW))
         await agent.tidy("no-task")
-        return host.run("h1", f"stat -c %y /run/shardlift-rehearsed-{UNIT}")
+        assert cause(rehearsal) is None
+        return rehearsal.earlier
 
     host.run("h1", "sudo rm -f /etc/opensearch/opensearch.keystore")
-    first = await started_at()
-    assert await started_at() == first
+    assert not await counts_still()
+    assert await counts_still()
+    host.run("h1", f"sudo touch -d '25 hours ago' /run/shardlift-rehearsed-{UNIT}")
+    assert not await counts_still()
+    host.run("h1", "sudo touch /usr/share/opensearch/plugins")
+    assert not await counts_still()
     wrong = "/etc/opensearch/jvm.options.d/wrong.options"
     host.run("h1", f"echo -XX:+UseConcMarkSweepGC | sudo -u opensearch tee {wrong}")
     await agent.stage(PACKAGE, NEW)

@@ -58,7 +58,7 @@ rehearse() {
     chown "$user:$group" "$REHEARSAL/data" "$REHEARSAL/data/logs"
     ip -o address show scope global >"$REHEARSAL/addresses"
     inputs=$(rehearsal_inputs 2>&1 | sha256sum)
-    ! is_rehearsed || rehearsed yes ''
+    ! is_rehearsed || { put earlier yes && rehearsed yes ''; }
     rm -f "$REHEARSED-$unit"
     copied_node >"$REHEARSAL/node"
     copied_unit >"/run/systemd/system/$copy"

@@ -61,6 +61,14 @@ def duration(value: object, unit: str = "s") -> float:
     return _sum(value, _SECONDS, unit, "a time span", "90s, 15m, 1h30m or 2 days")
 
 
+def whole_days(value: object) -> int:
+    """Return a time span in days. Raises WrongValueError."""
+    days = duration(value, "d")
+    if days != int(days):
+        raise WrongValueError(f"{tidy(value)!r} is not a whole number of days", "write it as 30 or 30d")
+    return int(days)
+
+
 def _sum(value: object, units: Mapping[str, float], unit: str, what: str, examples: str) -> float:
     """Add up the parts of a text such as `1h 30m`."""
     text = tidy(value).lower()

@@ -17,7 +17,6 @@ from shardlift.service.monitor import Reading
 
 FILTERS = {"": "all", "running": "being upgraded", "you": "waiting for you", "failed": "failed"}
 _PAGE = 50
-_CLUSTERS_MAX = 5000
 _ORDER = (State.FAILED, State.YOU, State.WAITS, State.GOOD, State.DONE, State.LATER)  # the worst first
 
 
@@ -57,7 +56,7 @@ def health_words(seen: Reading) -> tuple[State, str]:
 async def overview_regions(visit: Visitor, query: Mapping[str, str]) -> tuple[dict[str, str], int, State]:
     """Return the region with the clusters, how many there are, and the worst state of all tasks."""
     service, project_id = visit.service, visit.person.project_id
-    clusters = (await service.clusters(project_id, limit=_CLUSTERS_MAX)).items
+    clusters = (await service.clusters(project_id, limit=None)).items
     tasks = await service.newest_tasks([cluster.id for cluster in clusters], brief=True)
     states = {name: task_state(task) for name, task in tasks.items()}
     found = _chosen(clusters, states, query)
