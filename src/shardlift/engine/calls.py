@@ -275,7 +275,7 @@ def snapshot_details(repository: str, names: tuple[str, ...]) -> Call:
 
 def all_snapshots(repository: str) -> Call:
     """List every snapshot with all details."""
-    names = ("snapshot", "state", "indices", "start_time_in_millis", "end_time_in_millis", "shards")
+    names = ("snapshot", "state", "indices", "start_time_in_millis", "end_time_in_millis", "shards", "version")
     return Call("GET", f"{_repository(repository)}/_all", {"filter_path": _fields("snapshots.", names)}, master=True)
 
 

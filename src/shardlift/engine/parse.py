@@ -396,6 +396,7 @@ def _snapshot(entry: Json) -> SnapshotSeen:
         ended_at=None if state is SnapshotState.RUNNING else _moment(entry.get("end_time_in_millis")),
         shards=shards.get("total", 0),
         failed_shards=shards.get("failed", 0),
+        version=entry.get("version", ""),
     )
 
 

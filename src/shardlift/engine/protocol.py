@@ -199,6 +199,9 @@ class Engine(Protocol):
         Raises EngineError if a node cannot write to its `location`.
         """
 
+    async def repositories(self) -> tuple[str, ...]:
+        """Return the names of the repositories for snapshots."""
+
     async def snapshots(self, repository: str) -> tuple[SnapshotSeen, ...]:
         """List a repository's snapshots, oldest first, with the running ones. Empty if there is no such repository."""
 

@@ -261,6 +261,9 @@ class RestEngine(Engine):
                 f"{request('PUT /_snapshot/{}', name)}: {error_reason(answer, '')}", status=answer.get("status")
             )
 
+    async def repositories(self) -> tuple[str, ...]:
+        return await self._ask(calls.REPOSITORIES, tuple)
+
     async def snapshots(self, repository: str) -> tuple[SnapshotSeen, ...]:
         try:
             return await self._ask(calls.all_snapshots(repository), parse.all_snapshots)
@@ -307,7 +310,7 @@ class RestEngine(Engine):
 
     async def _snapshot_listings(self) -> dict[str, Any]:
         """Return names, states and indices of all snapshots, by repository."""
-        repositories = await self._ask(calls.REPOSITORIES, list)
+        repositories = await self.repositories()
         listings = (self._ask(calls.snapshots(name), parse.listing) for name in repositories)
         return dict(zip(repositories, await asyncio.gather(*listings), strict=True))
 

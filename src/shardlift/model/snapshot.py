@@ -23,7 +23,10 @@ class SnapshotState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class SnapshotSeen:
-    """A snapshot as the engine lists it. `ended_at` is None while it runs."""
+    """A snapshot as the engine lists it. `ended_at` is None while it runs.
+
+    `version`: of the engine that took it, empty if unknown. Newer Elasticsearch names a range, such as `8.12.0-8.12.2`.
+    """
 
     name: str
     state: SnapshotState
@@ -32,6 +35,7 @@ class SnapshotSeen:
     ended_at: datetime | None
     shards: int
     failed_shards: int
+    version: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,8 @@
 """Snapshots of clusters: taken on request and by policy, listed, and deleted.
 
 The engine says which snapshots exist. Shardlift keeps only what engines do not: descriptions, and which snapshots were
-automatic. All snapshots of a cluster go to one repository in a folder that its nodes share.
+automatic. All snapshots of a cluster go to one repository: a folder that its nodes share, or one that an adopted
+cluster has already.
 """
 
 from __future__ import annotations
@@ -19,10 +20,12 @@ from shardlift.clock import Clock
 from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, NotFoundError, RefusedError, ShardliftError, UsageError
 from shardlift.execution.backend import Backend
+from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.protocol import Owner, able
 from shardlift.model import FREQUENCIES, Cluster, Snapshot, SnapshotSeen, SnapshotSettings, SnapshotState, parse_period
 from shardlift.model.values import listed
 from shardlift.printed import command
+from shardlift.readable import some
 from shardlift.service.audit import note
 from shardlift.store.leases import Lease
 from shardlift.store.snapshots import AutomaticSnapshots, Note, SnapshotStore
@@ -45,7 +48,7 @@ Owned = Callable[[str], AbstractAsyncContextManager[Lease]]
 
 
 class NoRepositoryError(RefusedError):
-    """The cluster's nodes have no folder that snapshots may go to."""
+    """The cluster's nodes have no folder that snapshots may go to, or nobody has said which repository takes them."""
 
 
 class Snapshots:
@@ -92,7 +95,7 @@ class Snapshots:
                     remedy=f"`{command('shardlift snapshot list {}', cluster.name)}` shows them",
                 )
             note("snapshot.delete", subject=found[0].seen.name)
-            await engine.delete_snapshot(REPOSITORY, found[0].seen.name)
+            await engine.delete_snapshot(await _repository(cluster, engine), found[0].seen.name)
 
     async def configure(self, cluster: Cluster, settings: SnapshotSettings, *, delete_automatic: bool = False) -> None:
         """Store how the cluster's snapshots are taken. A changed schedule counts from now on.
@@ -105,7 +108,7 @@ class Snapshots:
             async with self._acting(cluster) as engine:
                 for one in await self._list(cluster, engine):
                     if one.automatic:
-                        await engine.delete_snapshot(REPOSITORY, one.seen.name)
+                        await engine.delete_snapshot(await _repository(cluster, engine), one.seen.name)
         before = cluster.snapshots
         same = (before.automatic, before.period, before.frequency) == (
             settings.automatic,
@@ -161,14 +164,15 @@ class Snapshots:
             if one is newest or one.seen.started_at is None or one.seen.started_at >= before:
                 continue
             try:
-                await engine.delete_snapshot(REPOSITORY, one.seen.name)
+                await engine.delete_snapshot(await _repository(cluster, engine), one.seen.name)
             except EngineError as error:  # no reason to go without a new snapshot
                 _log.warning("old snapshot stays", cluster=cluster.name, snapshot=one.seen.name, error=error.message)
 
     # inside
 
     async def _create(self, cluster: Cluster, engine: Engine, name: str, indices: str, about: Note) -> Snapshot:
-        listed = await engine.snapshots(REPOSITORY)
+        repository = await _repository(cluster, engine)
+        listed = await engine.snapshots(repository)
         running = next((one.name for one in listed if one.state is SnapshotState.RUNNING), None)
         if running is not None:
             raise BusyError(
@@ -188,11 +192,12 @@ class Snapshots:
                 remedy="choose another name, or delete old ones with "
                 f"`{command('shardlift snapshot delete {} NAME', cluster.name)}`",
             )
-        await self._add_repository(cluster, engine)
+        if kind_of(cluster.driver).owned:
+            await self._add_repository(cluster, engine)
         # The note comes first: if the answer is lost or we crash, an automatic snapshot must still expire.
         await self._kept.write_note(cluster.id, name, about, names)
         try:
-            await engine.take_snapshot(REPOSITORY, name, indices or "*")
+            await engine.take_snapshot(repository, name, indices or "*")
         except EngineError as error:
             if error.status == 404:  # noqa: PLR2004  # what HTTP calls not found
                 raise UsageError(
@@ -227,7 +232,11 @@ class Snapshots:
             ) from None
 
     async def _list(self, cluster: Cluster, engine: Engine) -> tuple[Snapshot, ...]:
-        seen, notes = await asyncio.gather(engine.snapshots(REPOSITORY), self._kept.notes(cluster.id))
+        try:
+            repository = await _repository(cluster, engine)
+        except NoRepositoryError:
+            return ()
+        seen, notes = await asyncio.gather(engine.snapshots(repository), self._kept.notes(cluster.id))
         none = Note()
         found = [_snapshot(cluster, one, notes.get(one.name, none)) for one in seen]
         return tuple(sorted(found, key=_started_s, reverse=True))
@@ -240,6 +249,24 @@ class Snapshots:
             require_free(await self._store.cluster(cluster.id))  # a task may have begun while we waited for the lease
             async with self._backend.engine(cluster) as engine:
                 yield engine
+
+
+async def _repository(cluster: Cluster, engine: Engine) -> str:
+    """Return the repository of the cluster. Raises NoRepositoryError.
+
+    For an adopted one, that is the one with the name of its bucket, else `shardlift`, else its only one.
+    """
+    if kind_of(cluster.driver).owned:
+        return REPOSITORY
+    names = await engine.repositories()
+    for name in (cluster.snapshots.bucket, REPOSITORY, names[0] if len(names) == 1 else ""):
+        if name in names:
+            return name
+    has = f"several repositories for snapshots: {some(names)}" if names else "no repository for snapshots"
+    other = ", or name one as `bucket` in the snapshot settings of the CSS API" if names else ""
+    raise NoRepositoryError(
+        f"cluster {cluster.name} has {has}", remedy=f"register one with `PUT _snapshot/{REPOSITORY}`{other}"
+    )
 
 
 def _snapshot(cluster: Cluster, seen: SnapshotSeen, about: Note) -> Snapshot:

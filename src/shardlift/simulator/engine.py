@@ -222,6 +222,10 @@ class SimEngine(Engine):
         async with self._call("add_repository", name, effect=True):
             return
 
+    async def repositories(self) -> tuple[str, ...]:
+        async with self._call("repositories"):
+            return ("simulated",)  # each name means this one
+
     async def snapshots(self, repository: str) -> tuple[SnapshotSeen, ...]:
         del repository
         async with self._call("snapshots") as world:

@@ -31,7 +31,9 @@ def begin(cluster: ClusterState, name: str, indices: str) -> None:
     )
     names = tuple(index.name for index in chosen)
     shards = sum(index.primaries for index in chosen)
-    cluster.snapshots[name] = SnapshotSeen(name, SnapshotState.RUNNING, names, _time(begun_ms), None, shards, 0)
+    version = str(cluster.nodes[cluster.elected].version) if cluster.elected else ""
+    begun = SnapshotSeen(name, SnapshotState.RUNNING, names, _time(begun_ms), None, shards, 0, version)
+    cluster.snapshots[name] = begun
     cluster.snapshotting = frozenset(group for group in cluster.shards if group[0] in names)
     data_nodes = sum(node.up and node.holds_data for node in cluster.nodes.values())
     seconds = max(seconds / max(data_nodes, 1), _LEAST_S)

@@ -12,7 +12,7 @@ from fastapi import APIRouter, Path, Response
 from pydantic import AliasChoices, BaseModel, BeforeValidator, Field
 
 from shardlift.errors import EngineError, NotFoundError
-from shardlift.model import Cluster, Snapshot, SnapshotSettings, SnapshotState
+from shardlift.model import Cluster, EngineKind, Snapshot, SnapshotSettings, SnapshotState
 from shardlift.server.auth.callers import CssCluster, Located
 from shardlift.server.bodies import css_parsed
 from shardlift.server.css.documents import CssDocument, css_time
@@ -50,7 +50,7 @@ class SnapshotAnswer(BaseModel):
 
 
 class SnapshotDatastore(BaseModel):
-    """What the cluster runs."""
+    """What the cluster ran when it took the snapshot."""
 
     type: str = Field(description="Engine: elasticsearch or opensearch")
     version: str = Field(description="Engine version")
@@ -65,8 +65,8 @@ class SnapshotDetail(CssDocument):
     status: str = Field(description="BUILDING, COMPLETED, or FAILED, also when shards are missing")
     cluster_id: str = Field(description="Cluster ID")
     cluster_name: str = Field(description="Cluster name")
-    datastore: SnapshotDatastore = Field(description="Engine and version of the cluster")
-    version: str = Field(description="Engine version of the cluster")
+    datastore: SnapshotDatastore = Field(description="Engine and version that took it")
+    version: str = Field(description="Engine version that took it")
     backup_type: str = Field(description="0: automatic, 1: manual")
     backup_method: str = Field(description="auto or manual")
     indices: str = Field(description="Names of the indices in it, joined by commas")
@@ -112,7 +112,9 @@ class SettingBody(_Policy):
 
     enable: Truth | None = Field(default=None, description="Whether snapshots are taken automatically")
     bucket: str = Field(
-        default="", pattern=r"^[a-z0-9.-]{0,63}$", description="Reported back only: there are no buckets here"
+        default="",
+        pattern=r"^[A-Za-z0-9._-]{0,63}$",
+        description="Of an adopted cluster, the repository that takes the snapshots; else reported back only",
     )
     base_path: str = Field(
         default="",
@@ -284,6 +286,9 @@ def _detail(cluster: Cluster, snapshot: Snapshot) -> SnapshotDetail:
     seen = snapshot.seen
     backup_type, method = _AUTOMATIC if snapshot.automatic else _MANUAL
     begun, ended = (int(at.timestamp() * 1000) if at else 0 for at in (seen.started_at, seen.ended_at))
+    version = seen.version.partition("-")[0] or str(cluster.version)
+    before_opensearch = cluster.engine is EngineKind.OPENSEARCH and version.startswith(("6.", "7."))
+    engine = EngineKind.ELASTICSEARCH if before_opensearch else cluster.engine
     return SnapshotDetail(
         id=snapshot.id,
         name=seen.name,
@@ -291,8 +296,8 @@ def _detail(cluster: Cluster, snapshot: Snapshot) -> SnapshotDetail:
         status=_STATUS.get(seen.state, "FAILED"),
         cluster_id=cluster.id,
         cluster_name=cluster.name,
-        datastore=SnapshotDatastore(type=str(cluster.engine), version=str(cluster.version)),
-        version=str(cluster.version),
+        datastore=SnapshotDatastore(type=str(engine), version=version),
+        version=version,
         backup_type=backup_type,
         backup_method=method,
         indices=",".join(seen.indices),
