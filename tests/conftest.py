@@ -159,7 +159,7 @@ async def lab(fast_home: Path, request: pytest.FixtureRequest) -> AsyncIterator[
 async def api() -> AsyncIterator[ApiClient]:
     """The API that many tests share. They run in its event loop: `pytest.mark.asyncio(loop_scope="session")`."""
     from shardlift.clock import SystemClock
-    from shardlift.emulator.server import temporary_home
+    from shardlift.emulator.homes import temporary_home
     from tests.api_client import open_api
 
     unlimited = {"key_rate_per_s": 0, "refused_rate_per_s": 0, "cluster_lease_s": 100_000}

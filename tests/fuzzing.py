@@ -20,11 +20,12 @@ import requests
 from fastapi import FastAPI
 
 from shardlift.clock import SystemClock
-from shardlift.emulator.faults import create_emulator_app
-from shardlift.emulator.server import temporary_home
+from shardlift.emulator.homes import temporary_home
+from shardlift.emulator.server import Emulation, Shape
 from shardlift.model import InstanceType, Simulation, TaskStatus
 from shardlift.server.auth.signing import sign
 from shardlift.server.docs import openapi_document
+from shardlift.server.working import working
 from shardlift.service.requests import CreateCluster, Credentials, NodeGroup, UpgradeRequest
 from tests.api_client import BASE, open_api
 from tests.samples import make_task
@@ -48,7 +49,7 @@ def document() -> dict[str, Any]:
 
     async def read(home: Path) -> dict[str, Any]:
         async with open_api(home) as api:
-            return openapi_document(create_emulator_app(api.service))
+            return openapi_document(Emulation(Shape(), working).app(api.service))
 
     with temporary_home() as home:
         return asyncio.run(read(home))
@@ -216,4 +217,4 @@ async def _stage(stack: AsyncExitStack, home: Path) -> Stage:
         "target_image_id": (image.id,),
         "ak": (mine.ak,),
     }
-    return Stage(create_emulator_app(service), mine, other, ids, done.id)
+    return Stage(Emulation(Shape(), working).app(service), mine, other, ids, done.id)

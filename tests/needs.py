@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from shardlift.hosts.jvm import Jvm
 
 # Debian keeps the programs of servers out of an ordinary user's PATH.
-_PATH = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"
+_PATH = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin:/usr/local/go/bin"
 _INSTALL = "sudo apt-get install --no-install-recommends"
 
 
@@ -71,8 +71,10 @@ def _find_libatomic() -> str | None:
 
 
 git = Program("Git", "git", _on_path("git"))
+go = Program("Go", "golang-go", _on_path("go"))
 haproxy = Program("HAProxy", "haproxy", _on_path("haproxy"))
 libatomic = Program("libatomic for Playwright", "libatomic1", _find_libatomic)
+node = Program("Node.js", "nodejs npm", lambda: _on_path("npm")() and _on_path("node")())
 postgresql = Program("PostgreSQL", "postgresql", _find_postgresql)
 ssh = Program("OpenSSH's client", "openssh-client", _on_path("ssh-agent"))
 _browser = Program("Chromium", "chromium fonts-dejavu-core", _on_path("chromium", "chromium-browser", "google-chrome"))

@@ -24,7 +24,7 @@ from otcextensions import sdk
 from structlog.testing import capture_logs
 
 from shardlift.clock import Clock, SystemClock
-from shardlift.emulator.server import temporary_home
+from shardlift.emulator.homes import temporary_home
 from shardlift.execution.backend import Backend
 from shardlift.execution.runner import Runner
 from shardlift.model import Cluster, Health, Node, SubStep, Task, TaskStatus

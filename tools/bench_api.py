@@ -33,7 +33,7 @@ from rich.table import Table
 from sqlalchemy import update
 
 from shardlift.demo.server import serving
-from shardlift.emulator.server import temporary_home
+from shardlift.emulator.homes import temporary_home
 from shardlift.model import Plan, Task, TaskKind, TaskStatus
 from shardlift.model.plan import NodePlan
 from shardlift.server.auth.signing import sign

@@ -16,7 +16,8 @@ from collections import Counter
 import structlog
 
 from shardlift.emulator.fault_requests import FaultRequest, Faults
-from shardlift.emulator.server import Shape, emulating, temporary_home
+from shardlift.emulator.homes import temporary_home
+from shardlift.emulator.server import Shape, emulating
 from shardlift.logs import configure_logs
 from shardlift.model import Cluster, FaultKind, InstanceType, Simulation, Strategy, SubStep, Task, TaskStatus
 from shardlift.service.requests import CreateCluster, NodeGroup, UpgradeRequest

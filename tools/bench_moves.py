@@ -24,7 +24,7 @@ from shardlift.demo.client import Call, ClusterClient
 from shardlift.demo.load import must
 from shardlift.demo.run import ended_in_order
 from shardlift.demo.stage import DemoOptions, staged
-from shardlift.emulator.server import temporary_home
+from shardlift.emulator.homes import temporary_home
 from shardlift.execution.executor import Event
 from shardlift.execution.runner import Runner
 from shardlift.logs import configure_logs

@@ -35,6 +35,11 @@ def duration(seconds: float) -> str:
     return f"{whole} s"
 
 
+def counted(count: int, thing: str) -> str:
+    """Return `1 file` or `2 files`."""
+    return f"{count} {thing}{'' if count == 1 else 's'}"
+
+
 def some(names: Sequence[str]) -> str:
     """Join the first names, and add how many more there are."""
     more = f" and {len(names) - _NAMES_SHOWN} more" if len(names) > _NAMES_SHOWN else ""

@@ -1,4 +1,4 @@
-"""For tests of your automation: `from shardlift.testing import css_emulator` in a conftest."""
+"""For tests of your automation: the emulator, and its fixture for pytest."""
 
 from shardlift.emulator.testing import Emulator, css_emulator, emulator
 

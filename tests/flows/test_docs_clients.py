@@ -41,7 +41,7 @@ def test_the_python_examples_upgrade_a_cluster(
 
 @pytest.mark.parametrize(("language", "program"), [("go", "go/main.go"), ("js", "node/main.js")])
 def test_the_other_examples_are_parts_of_programs_that_run(language: str, program: str) -> None:
-    source = (ROOT / "tools" / "clients" / program).read_text("utf-8")
+    source = (ROOT / "tests" / "clients" / program).read_text("utf-8")
     (shown,) = blocks(language)
     assert shown in source
 

@@ -20,11 +20,9 @@ from huaweicloudsdkcore.exceptions.exceptions import ServerResponseException
 from huaweicloudsdkcss.v1 import CreateSnapshotReq, CreateSnapshotRequest, CssClient, UpgradeDetailRequest
 
 from shardlift.cli.main import run
-from shardlift.emulator.server import temporary_home
-from shardlift.emulator.testing import css_emulator, emulator
+from shardlift.emulator.homes import temporary_home
+from shardlift.emulator.testing import Emulator, emulator
 from shardlift.errors import ShardliftError, UsageError
-
-__all__ = ["css_emulator"]  # as a conftest imports it
 
 
 def sdk(css) -> CssClient:
@@ -44,13 +42,19 @@ def failed_step(task: dict) -> tuple[str, int, str]:
 
 @pytest.fixture(scope="module")
 def css():
-    """One server for the tests that only look; those that upgrade have clusters of their own."""
+    """One server for the tests that only look; those that upgrade reset it."""
     with emulator(speed=2000) as running:
         yield running
 
 
-def test_one_upgrade_meets_every_fault_of_nodes_and_sub_steps(css_emulator):
-    css, named = css_emulator, "emulated-ess-esn-{}-1".format
+@pytest.fixture
+def own(css):
+    yield css
+    css.reset()
+
+
+def test_one_upgrade_meets_every_fault_of_nodes_and_sub_steps(own):
+    css, named = own, "emulated-ess-esn-{}-1".format
     css.add_fault("dies", node="1")
     with pytest.raises(UsageError, match="is not running"):
         css.add_fault("dies", node="1")
@@ -144,6 +148,10 @@ def test_a_wrong_fault_is_refused_with_its_field(css):
         ({"kind": "step", "order": 1, "message": "a\nb"}, "message"),
         ({"kind": "call", "call": "nothing"}, "call"),
         ({"kind": "call", "call": "show_cluster", "status": 200}, "status"),
+        ({"kind": "call", "call": "show_cluster", "cut": True, "status": 500}, "status"),
+        ({"kind": "call", "call": "show_cluster", "body": {}, "code": "CSS.1"}, "code"),
+        ({"kind": "call", "call": "show_cluster", "body": "x" * 20_000}, "body"),
+        ({"kind": "call", "call": "show_cluster", "delay_s": 0}, "delay_s"),
         ({"kind": "slow", "node": "1"}, "factor"),
         ({"kind": "slow", "node": "1", "factor": 1}, "factor"),
         ({"kind": "dies"}, "node"),
@@ -161,7 +169,7 @@ def test_an_unknown_cluster_has_no_faults(css):
 
 
 def test_a_second_emulator_is_independent_and_leaves_no_thread_and_no_file(css, tmp_path, monkeypatch):
-    monkeypatch.setattr("shardlift.emulator.server._MEMORY", tmp_path / "not-there")
+    monkeypatch.setattr("shardlift.emulator.homes._MEMORY", tmp_path / "not-there")
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     before = threading.active_count()
     with emulator(nodes=4) as running:
@@ -186,7 +194,7 @@ def test_impossible_clusters_raise_at_once():
 def test_the_command_serves_a_cluster_and_leaves_nothing(tmp_path, monkeypatch, capsys):
     """As a person has it: another shell with the printed environment, and Ctrl-C in the end."""
     environment = {**os.environ, "TMPDIR": str(tmp_path)}
-    command = [sys.executable, "-m", "shardlift", "emulate", "--json", "--nodes", "3", "--speed", "2000"]
+    command = [sys.executable, "-m", "shardlift", "emulate", "--json", "--roles", "data=3,master=3", "--speed", "2000"]
     with subprocess.Popen(
         command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
     ) as process:
@@ -200,6 +208,12 @@ def test_the_command_serves_a_cluster_and_leaves_nothing(tmp_path, monkeypatch, 
             assert run(["fault", "add", "emulated", "step", "--node", "3", "--order", "0"]) == 0
             assert run(["fault", "clear", "emulated", "--all"]) == 0
             assert "emulated-ess-esn-3-1" in capsys.readouterr().out
+            assert run(["fault", "add", "emulated", "call", "--call", "show_cluster", "--body", "down"]) == 0
+            css = Emulator(**{name: value for name, value in document.items() if name not in {"home", "environment"}})
+            assert [fault["body"] for fault in css.faults()] == ["down"]
+            css.reset()
+            shown = css.call("GET", f"/v1.0/{css.project_id}/clusters/{css.cluster_id}")
+            assert shown["instances"][-1]["name"] == "emulated-ess-master-esn-3-1"
             assert run(["fault", "clear", "emulated"]) == 2
             assert run(["fault", "clear", "emulated", "nothing"]) == 4
         finally:

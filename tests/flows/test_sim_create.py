@@ -9,7 +9,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from shardlift.emulator.server import temporary_home
+from shardlift.emulator.homes import temporary_home
 from shardlift.errors import UsageError
 from shardlift.model import Cluster, Health, InstanceType, Observation, Simulation
 from shardlift.server.backends import open_backend

@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from collections.abc import Callable
 from pathlib import Path
-from threading import Thread
 from typing import Any
 
 import pytest
@@ -18,91 +14,11 @@ from shardlift.server.backends import open_home_service
 from shardlift.service.requests import MigrateRequest, ReplaceRequest, UpgradeRequest
 from shardlift.settings import Settings
 from tests.samples import make_image, make_task
+from tests.unit.adopted_nodes import NAMES, FakeCluster, start
 
 Command = Callable[..., tuple[int, Any, str]]
-# Node names may have any form.
-NAMES = ("data 1", "données-2", "data-3")
 
-
-class FakeCluster:
-    """Nodes that answer what an adoption asks. `silent`: those whose own URL leads to another node.
-
-    `rack`: the attribute over which the engine spreads copies.
-    """
-
-    def __init__(
-        self, silent: frozenset[str] = frozenset(), rack: str | None = None, down: frozenset[str] = frozenset()
-    ) -> None:
-        self.silent, self.rack, self.members = silent, rack, [name for name in NAMES if name not in down]
-        self.servers = {name: ThreadingHTTPServer(("127.0.0.1", 0), self._handler(name)) for name in NAMES}
-        self.addresses = {name: f"127.0.0.1:{server.server_port}" for name, server in self.servers.items()}
-        self.logins: set[str | None] = set()
-        self.asked: list[str] = []
-
-    @property
-    def url(self) -> str:
-        return f"http://{self.addresses[NAMES[0]]}"
-
-    def answer(self, name: str, path: str) -> object:
-        self.asked.append(path)
-        if path.startswith("/_cluster/health"):
-            return {"cluster_name": "books"}
-        if path.startswith("/_cluster/settings"):
-            aware = {"cluster.routing.allocation.awareness.attributes": self.rack} if self.rack else {}
-            return {"persistent": {}, "transient": {}, "defaults": aware}
-        if path.startswith("/_cluster/state"):
-            nodes = {
-                f"id-{at}": {"name": one, "ephemeral_id": f"e{at}", "transport_address": f"127.0.0.1:930{at}"}
-                for at, one in enumerate(self.members)
-            }
-            return {"master_node": "id-0", "nodes": nodes}
-        if path.startswith("/_nodes/_local"):
-            return {"nodes": {"x": {"name": "another" if name in self.silent else name}}}
-        return {"nodes": {f"id-{at}": self._node(one) for at, one in enumerate(self.members)}}
-
-    def _node(self, name: str) -> dict[str, object]:
-        return {
-            "name": name,
-            "version": "8.19.0",
-            "build_type": "deb",
-            "roles": ["data", "master"],
-            "attributes": {"zone" if self.rack is None else self.rack: "zone-a"},
-            "http": {"publish_address": self.addresses[name]},
-            "settings": {"path": {"home": "/usr/share/elasticsearch", "data": ["/data/1", "/data/2"]}},
-        }
-
-    def _handler(self, name: str) -> type[BaseHTTPRequestHandler]:
-        cluster = self
-
-        class Handler(BaseHTTPRequestHandler):
-            def do_GET(self) -> None:
-                cluster.logins.add(self.headers.get("authorization"))
-                body = json.dumps(cluster.answer(name, self.path)).encode()
-                self.send_response(200)
-                self.send_header("Content-Type", "application/json")
-                self.send_header("Content-Length", str(len(body)))
-                self.end_headers()
-                self.wfile.write(body)
-
-            def log_message(self, *_: object) -> None:
-                """Keep stderr clean."""
-
-        return Handler
-
-
-@pytest.fixture
-def start() -> Iterator[Callable[..., FakeCluster]]:
-    with ExitStack() as running:
-
-        def run(**options: Any) -> FakeCluster:
-            cluster = FakeCluster(**options)
-            for server in cluster.servers.values():
-                running.enter_context(server)
-                Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
-                running.callback(server.shutdown)
-            return cluster
-
-        yield run
+__all__ = ["start"]
 
 
 def test_cluster_show_reads_the_list_of_nodes_once(shardlift: Command, start: Callable[..., FakeCluster]) -> None:

@@ -79,15 +79,16 @@ async def test_details_are_paged_by_item_newest_first(world: World) -> None:
     assert await page() == ids[:10]
     assert await page(start=11) == await page(offset=11) == ids[10:]
     assert await page(start=3, limit=2) == await page(offset=3, limit=2) == ids[2:4]
-    assert await page(start=13) == await page(start=1000) == []
+    assert await page(start=13) == await page(offset=1001) == []
     assert await page(limit=1000, unknown="ignored") == ids
 
 
 @pytest.mark.parametrize("name", ["start", "offset", "limit"])
 async def test_the_error_of_a_bad_page_names_the_parameter(world: World, name: str) -> None:
-    for value in ("0", "-1", "1001", "x", "1.0", "", " 1", "1_0", "9" * 30):
+    for value in ("0", "-1", "1001" if name == "limit" else "99999999999", "x", "1.0", "", " 1", "1_0", "9" * 30):
         body = assert_error(await world.call("GET", world.path("/upgrade/detail"), {name: value}), 400, "CSS.0001")
         assert name in body["error_msg"]
+        assert ("whole number" in body["error_msg"]) != value.lstrip("-").isdecimal()
 
 
 async def test_action_mode_selects_the_kind(world: World) -> None:
@@ -247,12 +248,25 @@ async def test_every_answer_has_its_own_request_id(world: World) -> None:
     assert len(ids) == 3
 
 
-async def test_an_unknown_path_and_a_wrong_method_get_css_errors(world: World) -> None:
-    for path in ("/nowhere", "/v1.0/p/clusters/", "/v2.0/p/clusters/c/rest", "/%00", "/docs/assets/no"):
-        assert_error(await world.api.send("GET", BASE + path, {}), 404, "CSS.0016")
+async def test_a_call_that_shardlift_lacks_does_not_look_like_a_missing_cluster(world: World) -> None:
+    for path in (world.path("/ymls/template"), "/v2.0/p/clusters/c/rest", "/v3/auth/tokens"):
+        assert path in assert_error(await world.call("GET", path), 400, "APIGW.0101")["error_msg"]
     answer = await world.call("DELETE", world.path())
-    assert_error(answer, 405, "CSS.0001")
+    assert "does not have this call" in assert_error(answer, 405, "APIGW.0101")["error_msg"]
     assert answer.headers["allow"] == "GET"
+    for path in ("/nowhere", "/%00", "/docs/assets/no"):
+        assert_error(await world.api.send("GET", BASE + path, {}), 404, "CSS.0016")
+
+
+async def test_a_batch_size_without_any_effect_is_refused(world: World) -> None:
+    body = assert_error(await world.call("POST", world.path(UPGRADE), body=asked(world, batch_size=2)), 400, "CSS.0001")
+    assert "at most half of the 3 data nodes may be away" in body["error_msg"]
+    assert await details(world) == []
+
+
+async def test_a_retry_of_a_running_task_advises_to_wait(world: World) -> None:
+    answer = await world.call("PUT", world.path(f"/upgrade/{(await world.upgrade()).id}/retry"))
+    assert assert_error(answer, 400, "CSS.5090")["error_msg"].endswith("Wait for its end.")
 
 
 async def test_only_the_log_has_the_traceback_of_a_bug(world: World, monkeypatch: pytest.MonkeyPatch) -> None:

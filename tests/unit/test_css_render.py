@@ -7,14 +7,30 @@ from datetime import timedelta
 
 import pytest
 
-from shardlift.model import Cluster, ClusterStatus, Image, StepStatus, SubStep, Task, TaskKind, TaskStatus
+from shardlift.model import (
+    Cluster,
+    ClusterStatus,
+    Image,
+    StepStatus,
+    SubStep,
+    Task,
+    TaskKind,
+    TaskStatus,
+    Wait,
+    WaitKind,
+    ZoneChange,
+    partial_account,
+)
 from shardlift.server.css import documents
+from shardlift.server.css.clusters import cluster_detail
+from shardlift.service.presence import Presence
 from tests.samples import START, make_cluster, make_image, make_task
 
 IMAGE = make_image("3.4.0")
 CLUSTER = make_cluster("project", make_image("2.19.4"))
 NODES = [node.name for node in CLUSTER.nodes]
 DONE = 13 * 3
+NO_LOOK = Presence()
 
 
 def detail(task: Task) -> dict:
@@ -90,12 +106,35 @@ def test_the_node_shown() -> None:
     assert make_task(CLUSTER, IMAGE, done=13).shown_node == NODES[1]
     between = with_step(make_task(CLUSTER, IMAGE, done=13), NODES[1], 0, status=StepStatus.WAITING, begin=None)
     assert between.shown_node == NODES[1]
-    assert detail(between)["currentNodeName"] == ""
     assert ended(make_task(CLUSTER, IMAGE, done=DONE), TaskStatus.SUCCESS).shown_node == NODES[2]
     assert make_task(CLUSTER, IMAGE, done=DONE).shown_node == NODES[2]
     aborted = ended(between, TaskStatus.PARTIAL_FAILED)
     assert aborted.shown_node == NODES[0]  # stopped between two: the last completed
     assert detail(replace(aborted, fail_message="someone aborted it"))["failMessage"] == "someone aborted it"
+
+
+def waiting(task: Task) -> Task:
+    """Return the task before its running sub-step has begun, while it waits for a window."""
+    row = next((row for row in task.steps if row.status is StepStatus.RUNNING), task.steps[0])
+    task = with_step(task, row.node, row.order, status=StepStatus.WAITING, begin=None, attempts=0)
+    return replace(task, between_nodes=Wait(WaitKind.OTHER, "Sunday"), at_rest=True)
+
+
+@pytest.mark.parametrize(
+    ("done", "batch_size", "completed", "current", "order", "status"),
+    [
+        (0, 1, [], NODES[:1], 0, "WAITING"),
+        (0, 2, [], NODES[:2], 0, "WAITING"),
+        (13, 1, [], NODES[:1], 12, "RUNNING"),
+        (26, 2, NODES[:1], NODES[1:2], 12, "RUNNING"),
+        (18, 1, NODES[:1], NODES[1:2], 5, "WAITING"),  # a retry
+    ],
+)
+def test_a_waiting_task_names_node_and_reason(*, done, batch_size, completed, current, order, status) -> None:
+    shown = detail(waiting(make_task(CLUSTER, IMAGE, done=done, batch_size=batch_size)))
+    assert (shown["completedNodes"], shown["currentNodeName"]) == (",".join(completed), ",".join(current))
+    (step,) = [step for step in shown["currentNodeDetail"] if "It waits for Sunday." in step["desc"]]
+    assert (step["order"], step["status"], step["endTime"]) == (order, status, "")
 
 
 def test_a_task_without_journal_rows_still_shows_13_waiting_steps() -> None:
@@ -138,6 +177,28 @@ def test_a_failed_step_without_evidence_has_the_message_of_the_task() -> None:
     assert shown["currentNodeDetail"][0]["desc"].endswith("drain stalled on index-a")
 
 
+def test_a_failed_step_has_its_reason_once() -> None:
+    failure = {
+        "status": StepStatus.FAILED,
+        "desc": "no room there; remedy: buy",
+        "evidence": {"error": "no room there"},
+    }
+    failed = with_step(make_task(CLUSTER, IMAGE), NODES[0], 0, **failure)
+    shown = detail(ended(failed, TaskStatus.FAILED, fail_message="esn-1, sub-step 0: no room there"))
+    assert shown["currentNodeDetail"][0]["desc"].count("no room there") == 1
+
+
+def test_the_message_of_an_abort_names_only_the_first_nodes() -> None:
+    assert "n4 and 95 more" in partial_account(make_task(CLUSTER, IMAGE), [f"n{at}" for at in range(100)], IMAGE)
+
+
+def test_the_final_zones_have_the_order_of_all_nodes() -> None:
+    task = make_task(CLUSTER, IMAGE, kind=TaskKind.AZ_MIGRATION)
+    zones = ZoneChange("ess", "az_migrate", "a", "c", (("c", tuple(NODES)),))
+    shown = detail(replace(task, plan=replace(task.plan, batches=task.plan.batches[::-1], zones=zones)))
+    assert shown["finalAzInfoMap"] == f'{{"c":"{shown["totalNodes"]}"}}'
+
+
 def test_evidence_is_bounded_and_not_said_twice() -> None:
     text = documents.evidence_text(
         {"error": "the disk is full", "pid": 7, "exit": 1, "log": ["x" * 9000]}, "the disk is full; pid: 7"
@@ -170,13 +231,14 @@ def test_a_zone_task_carries_no_image() -> None:
     assert "imageInfo" not in detail(make_task(CLUSTER, IMAGE, kind=TaskKind.AZ_MIGRATION))
 
 
-def cluster_shown(cluster: Cluster, image: Image | None, task: Task | None, *, volume_gib: int = 0) -> dict:
-    detail = documents.ClusterDetail.of(cluster, image, task, volume_gib=volume_gib)
-    return detail.model_dump(mode="json", by_alias=True)
+def cluster_shown(cluster: Cluster, image: Image | None, task: Task | None, seen: Presence = NO_LOOK) -> dict:
+    return cluster_detail(cluster, image, task, seen).model_dump(mode="json", by_alias=True)
 
 
 def test_an_idle_cluster() -> None:
-    shown = cluster_shown(CLUSTER, make_image("2.19.4"), None, volume_gib=40)
+    shown = cluster_shown(
+        CLUSTER, make_image("2.19.4"), None, Presence(frozenset(NODES), disk_bytes={NODES[0]: 40 << 30})
+    )
     assert (shown["status"], shown["actions"], shown["actionProgress"]) == ("200", [], {})
     assert shown["datastore"] == {"type": "opensearch", "version": "2.19.4", "subVersion": "2.19.4_1.0.0_1105"}
     assert shown["failedReason"] is None
@@ -190,6 +252,7 @@ def test_an_idle_cluster() -> None:
         "specCode": "ess.heap-512m",
         "volume": {"type": "LOCAL", "size": 40},
     }
+    assert shown["instances"][1]["volume"] == {"type": "", "size": 0}
 
 
 @pytest.mark.parametrize(("done", "percent"), [(0, "0%"), (13, "33%"), (DONE - 1, "97%"), (DONE, "100%")])
@@ -203,13 +266,23 @@ def statuses(cluster: object, task: Task | None) -> list[str]:
     return [node["status"] for node in cluster_shown(cluster, None, task)["instances"]]
 
 
-def test_a_node_is_away_from_its_shutdown_to_its_rejoin() -> None:
+def test_without_a_look_a_node_is_away_from_its_shutdown_to_its_rejoin() -> None:
     busy = replace(CLUSTER, busy_with="UPGRADING")
     assert statuses(busy, make_task(busy, IMAGE, done=5)) == ["200", "200", "200"]
     assert statuses(busy, make_task(busy, IMAGE, done=6)) == ["303", "200", "200"]
     assert statuses(busy, make_task(busy, IMAGE, done=11)) == ["303", "200", "200"]
     assert statuses(busy, make_task(busy, IMAGE, done=12)) == ["200", "200", "200"]
-    assert statuses(CLUSTER, make_task(CLUSTER, IMAGE, done=6)) == ["200", "200", "200"]
+
+
+@pytest.mark.parametrize(
+    ("aborting", "there", "said"),
+    [(False, 3, "is FAILED: no room"), (True, 3, None), (True, 2, f"out of the cluster: {NODES[2]}; task ")],
+)
+def test_a_failure_counts_until_its_abort_or_while_a_node_is_missing(aborting: bool, there: int, said: str) -> None:
+    task = ended(make_task(CLUSTER, IMAGE), TaskStatus.FAILED, fail_message="no room", aborting=aborting)
+    shown = cluster_shown(CLUSTER, None, task, Presence(frozenset(NODES[:there])))
+    assert [node["status"] for node in shown["instances"]].count("200") == there
+    assert said in shown["failedReason"]["errorMsg"] if said else shown["failedReason"] is None
 
 
 def test_a_cluster_that_is_not_available() -> None:

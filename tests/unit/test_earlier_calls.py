@@ -22,11 +22,11 @@ PATCH = "opensearch:2.19.5"
 @contextmanager
 def emulated(world: World) -> Iterator[None]:
     """Let the API be as strict as the emulator."""
-    world.api.app.state.strict = True
+    world.api.app.state.emulation = object()
     try:
         yield
     finally:
-        world.api.app.state.strict = False
+        world.api.app.state.emulation = None
 
 
 @pytest.mark.asyncio(loop_scope="session")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 from contextlib import nullcontext, suppress
 
 from rich.console import Console
@@ -18,7 +19,7 @@ from shardlift.readable import duration
 _LIVE_MAX = 10
 
 
-def post_watched(client: Client, cluster: str, *path: str, body: Document) -> Document:
+def post_watched(client: Client, cluster: str, *path: str, body: Mapping[str, object]) -> Document:
     """Post to the cluster, and return the answer."""
     view = ActivityView(stderr())
 

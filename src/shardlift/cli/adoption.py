@@ -68,6 +68,8 @@ def adopt(
             f"only one address answers, and nobody can see the cluster while its node is down: "
             f"repeat this with the URLs of several nodes ({', '.join(found['silent'])} do not answer at their own)"
         )
+    if with_comma := [node["name"] for node in cluster["nodes"] if "," in node["name"]]:
+        say(f"the node {with_comma[0]!r} has a comma in its name: clients of the CSS API will take it for two nodes")
     say(f"{cluster['engine']}:{cluster['version']} is now known as {name}; nothing was changed there")
     check = command("shardlift check {} --to IMAGE", name)
     upgrade = command("shardlift upgrade {} --to IMAGE" if ssh else "shardlift upgrade {} --to IMAGE --by-hand", name)

@@ -29,7 +29,7 @@ def emulate(
     context: typer.Context,
     *,
     image: Annotated[str, typer.Option(help="Image of the nodes.")] = "opensearch:2.19.4",
-    nodes: Annotated[int, typer.Option(help="How many data nodes. They are master-eligible too.")] = 3,
+    nodes: Annotated[int, typer.Option(help="How many master-eligible data nodes; with --strict, two a zone.")] = 3,
     roles: Annotated[str | None, typer.Option(help="Instead of --nodes: `data=3,master=3,cold=2,client=1`.")] = None,
     zones: Annotated[str, typer.Option(help="Zones of the nodes, in turn.")] = "zone-a,zone-b,zone-c",
     strategy: Annotated[Strategy, typer.Option(help="Strategy of upgrades without their own.")] = (Strategy.DRAIN),
@@ -37,6 +37,13 @@ def emulate(
     indices: Indices = None,
     replicas: Replicas = None,
     speed: Speed = None,
+    strict: Annotated[bool, typer.Option("--strict", help="Refuse all that CSS refuses.")] = False,
+    snapshot: Annotated[bool, typer.Option("--snapshot", help="Begin with a snapshot of all indices.")] = False,
+    offer: Annotated[
+        list[str] | None, typer.Option(help="A further image, as `7.10.2_24.3.0_0910` or `NAME=ID`. Repeatable.")
+    ] = None,
+    user: Annotated[str, typer.Option(help="User who can get a token from /v3/auth/tokens.")] = "emulated",
+    password: Annotated[str, typer.Option(help="Password of this user. By default, the secret key.")] = "",
     host: Annotated[str, typer.Option(help="Address to listen on.")] = "127.0.0.1",
     port: Annotated[int, typer.Option(min=0, max=65535, help="Port, 0 for any free one.")] = 0,
     home: Annotated[Path | None, typer.Option(help="Folder that keeps everything for the next start.")] = None,
@@ -44,14 +51,18 @@ def emulate(
 ) -> None:
     """Serve the CSS API with a simulated cluster until Ctrl-C, and print the settings for clients."""
     from shardlift.emulator import server  # noqa: PLC0415 - slow to import
-    from shardlift.emulator.faults import create_emulator_app  # noqa: PLC0415 - slow to import
+    from shardlift.emulator.homes import temporary_home  # noqa: PLC0415 - slow to import
     from shardlift.logs import configure_logs  # noqa: PLC0415 - slow to import
     from shardlift.server.serve import run  # noqa: PLC0415 - slow to import
+    from shardlift.server.working import working  # noqa: PLC0415 - slow to import
     from shardlift.service.requests import NodeGroup  # noqa: PLC0415 - slow to import
     from shardlift.settings import load_settings  # noqa: PLC0415 - slow to import
 
     refuse_url(context)
     configure_logs()
+    source = context.get_parameter_source("nodes")
+    if strict and source is not None and source.name == "DEFAULT":
+        nodes = server.strict_nodes(listed(zones))
     counts = {InstanceType.ESS: nodes} if roles is None else counts_of(roles)
     options = simulation_of(data, indices, replicas, speed) or {}
     shape = server.Shape(
@@ -60,11 +71,17 @@ def emulate(
         zones=listed(zones),
         strategy=strategy,
         simulation=Simulation(**options),  # type: ignore[arg-type]  # names and types are those of the options
+        strict=strict,
+        snapshot=snapshot,
+        images=tuple(offer or ()),
+        user=user,
+        password=password,
     )
+    emulation = server.Emulation(shape, working)
 
     async def readied(service: Service, url: str) -> None:
         del url  # the profile has it
-        ready = await server.make_ready(service, await server.credentials_of(service), shape, service.settings.home)
+        ready = await emulation.make_ready(await server.credentials_of(service), service.settings.home)
         if as_json:
             print_json({**asdict(ready), "environment": dict(ready.environment())})
         else:
@@ -74,9 +91,9 @@ def emulate(
         say(f"cluster {ready.cluster_name} is ready at {ready.url}; Ctrl-C ends the server, and {end}")
 
     signal.signal(signal.SIGTERM, _end)  # until the server listens, and handles it itself
-    with nullcontext(home.absolute()) if home else server.temporary_home() as folder:
+    with nullcontext(home.absolute()) if home else temporary_home() as folder:
         settings = server.with_zones(load_settings(home=folder, host=host, port=port), shape)
-        raise typer.Exit(run(settings, readied=readied, make_app=create_emulator_app))
+        raise typer.Exit(run(settings, readied=readied, make_app=emulation.app, work=emulation.working))
 
 
 def _end(_number: int, _frame: object) -> NoReturn:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Annotated
 
 import typer
@@ -10,9 +11,11 @@ from shardlift.cli.client import Document
 from shardlift.cli.completion import cluster_names
 from shardlift.cli.output import AsJson, print_fields, print_json, print_table, say
 from shardlift.cli.session import client_of
-from shardlift.errors import UsageError
+from shardlift.errors import UsageError, wrong_value
 from shardlift.model import FaultKind
-from shardlift.readable import moment
+from shardlift.model.values import WrongValueError
+from shardlift.model.values.numbers import duration
+from shardlift.readable import counted, moment
 
 app = typer.Typer(no_args_is_help=True, help="Faults of simulated clusters.")
 
@@ -28,7 +31,11 @@ def add(
     node: Annotated[str | None, typer.Option(help="A node's name, its id, or its position: 1 is the first.")] = None,
     order: Annotated[int | None, typer.Option(help="step: the sub-step that fails, 0 to 12.")] = None,
     call: Annotated[str | None, typer.Option(help="call: a CSS operation, such as `upgrade_detail`.")] = None,
-    status: Annotated[int | None, typer.Option(help="call: its status: 429, 500, 502, 503 or 504.")] = None,
+    status: Annotated[int | None, typer.Option(help="call: its status, 400 to 599; 500 by default.")] = None,
+    code: Annotated[str | None, typer.Option(help="call: its error code, such as CSS.0011.")] = None,
+    body: Annotated[str | None, typer.Option(help="call: the whole body of its answer, JSON or any text.")] = None,
+    delay: Annotated[str | None, typer.Option(help="call: real time until its answer, such as 3s.")] = None,
+    cut: Annotated[bool, typer.Option("--cut", help="call: end the connection without an answer.")] = False,
     factor: Annotated[float | None, typer.Option(help="slow: how many times slower.")] = None,
     times: Annotated[int | None, typer.Option(help="How often it happens; step and call: 1 by default.")] = None,
     message: Annotated[str | None, typer.Option(help="step, call: the error message.")] = None,
@@ -47,6 +54,10 @@ def add(
         "times": times,
         "message": message,
         "lost": lost or None,
+        "code": code,
+        "body": body and _json_or_text(body),
+        "delay_s": delay and _seconds(delay),
+        "cut": cut or None,
     }
     added = client_of(context, alone=True).post("faults", body=given)
     if as_json:
@@ -78,8 +89,22 @@ def clear(
         )
     cleared = client_of(context, alone=True).delete("faults", *([fault] if fault else []), cluster=cluster)
     if not as_json:
-        say(f"cleared {cleared['total']} faults")
+        say(f"cleared {counted(cleared['total'], 'fault')}")
     _print(cleared, as_json=as_json)
+
+
+def _json_or_text(text: str) -> object:
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError):
+        return text
+
+
+def _seconds(text: str) -> float:
+    try:
+        return duration(text)
+    except WrongValueError as error:
+        raise wrong_value(error, "--delay", text) from None
 
 
 def _print(found: Document, *, as_json: bool) -> None:

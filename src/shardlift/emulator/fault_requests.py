@@ -2,46 +2,50 @@
 
 from __future__ import annotations
 
+import json
 import secrets
 from collections.abc import Mapping
-from typing import Annotated, Literal
+from typing import Annotated, Any
 
-from fastapi.routing import APIRoute
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 
+from shardlift.emulator.calls import check_call
 from shardlift.errors import UsageError
 from shardlift.execution.backend import Backend
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, Fault, FaultKind
 from shardlift.server.backends import Backends
-from shardlift.server.css import moves, snapshots, upgrades
 from shardlift.service.service import Service
 from shardlift.simulator import faults
 from shardlift.simulator.clusters import SimulatedCluster, SimulatedClusters
 
 _STATUS = 500
+_BODY_MAX_BYTES = 16_384
+_ANSWER = ("status", "message", "code", "body")
+_EXCLUDED = {"cut": _ANSWER, "body": ("message", "code")}
 # By kind: the required fields, and the optional ones.
 _FIELDS: Mapping[FaultKind, tuple[frozenset[str], frozenset[str]]] = {
     FaultKind.STEP: (frozenset({"order"}), frozenset({"node", "times", "message"})),
-    FaultKind.CALL: (frozenset({"call"}), frozenset({"status", "times", "message", "lost"})),
+    FaultKind.CALL: (frozenset({"call"}), frozenset({*_ANSWER, "times", "lost", "delay_s", "cut"})),
     FaultKind.SLOW: (frozenset({"node", "factor"}), frozenset()),
     FaultKind.NO_START: (frozenset({"node"}), frozenset({"times"})),
     FaultKind.DIES: (frozenset({"node"}), frozenset()),
     FaultKind.HANGS: (frozenset({"node"}), frozenset()),
     FaultKind.DISK_FULL: (frozenset({"node"}), frozenset()),
 }
-CSS_ROUTES = tuple(
-    route
-    for router in (upgrades.router, moves.router, snapshots.router)
-    for route in router.routes
-    if isinstance(route, APIRoute) and "{cluster_id}" in route.path
-)
 
 
 def _printable(text: str) -> str:
     if not text.isprintable():
         raise ValueError("must have only printable characters")
     return text
+
+
+def _small(body: object) -> object:
+    text = json.dumps(body, allow_nan=False, ensure_ascii=False)
+    if len(text.encode()) > _BODY_MAX_BYTES:
+        raise ValueError(f"must have at most {_BODY_MAX_BYTES} bytes")
+    return body
 
 
 class FaultRequest(BaseModel):
@@ -55,9 +59,21 @@ class FaultRequest(BaseModel):
     )
     order: int | None = Field(default=None, ge=0, le=12, strict=True, description="step: the sub-step that fails")
     call: str | None = Field(default=None, max_length=64, description="call: an operation such as `upgrade_detail`")
-    status: Literal[429, 500, 502, 503, 504] | None = Field(
-        default=None, description="call: the status of the answer, 500 by default"
+    status: int | None = Field(
+        default=None, ge=400, le=599, strict=True, description="call: the status of the answer, 500 by default"
     )
+    code: str | None = Field(
+        default=None,
+        pattern=r"^[A-Za-z0-9._-]{1,64}$",
+        description="call: the error code; by default, the status decides",
+    )
+    body: Annotated[Any, AfterValidator(_small)] = Field(
+        default=None, description="call: the whole body of the answer instead: a text, or any other JSON"
+    )
+    delay_s: float | None = Field(
+        default=None, gt=0, le=600, description="call: real seconds until the answer. By itself, it causes no error"
+    )
+    cut: bool | None = Field(default=None, strict=True, description="call: the connection ends without an answer")
     factor: float | None = Field(default=None, gt=1, le=1000, description="slow: how many times slower")
     times: int | None = Field(
         default=None,
@@ -93,11 +109,15 @@ class Faults:
             node=None if request.node is None else _node_name(cluster, request.node),
             order=request.order,
             call=request.call,
-            status=(request.status or _STATUS) if request.kind is FaultKind.CALL else None,
+            status=_status(request),
             factor=request.factor,
             times=1 if request.times is None and once else request.times,
             message=request.message,
             lost=bool(request.lost),
+            code=request.code,
+            body=request.body,
+            delay_s=request.delay_s,
+            cut=bool(request.cut),
         )
         faults.add(simulated, fault)
         return fault
@@ -127,11 +147,10 @@ def simulated_clusters(backend: Backend) -> SimulatedClusters | None:
     return backend.simulated if isinstance(backend, Backends) else None
 
 
-def call_name(route: APIRoute) -> str:
-    """Return the name by which a fault finds a CSS operation. All versions of a restart have the same name."""
-    if route.name.startswith("rolling_"):
-        return "rolling_restart"
-    return "restart_cluster" if route.name.startswith("restart_") else route.name
+def _status(request: FaultRequest) -> int | None:
+    """Return the status of the answer, None if the fault causes no error answer."""
+    only_late = request.delay_s and not request.lost and all(getattr(request, name) is None for name in _ANSWER)
+    return None if request.kind is not FaultKind.CALL or request.cut or only_late else request.status or _STATUS
 
 
 def _check(request: FaultRequest) -> None:
@@ -151,14 +170,12 @@ def _check(request: FaultRequest) -> None:
             value=given[name],
             remedy=f"it can have {', '.join(sorted(required | optional))}",
         )
-    calls = {call_name(route) for route in CSS_ROUTES}
-    if request.call is not None and request.call not in calls:
-        raise UsageError(
-            f"no call {request.call!r}",
-            field="call",
-            value=request.call,
-            remedy=f"use one of {', '.join(sorted(calls))}",
-        )
+    for name, other in ((name, other) for name, others in _EXCLUDED.items() for other in others):
+        if given.get(name) not in (None, False) and other in given:
+            raise UsageError(
+                f"a fault with {name} has no {other}", field=other, value=given[other], remedy="leave out one of them"
+            )
+    check_call(request.call)
 
 
 def _node_name(cluster: Cluster, ref: str) -> str:

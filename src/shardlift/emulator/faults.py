@@ -1,42 +1,26 @@
-"""Faults of simulated clusters: the routes of /api/v1/faults, and a middleware that changes answers to CSS calls."""
+"""Faults of simulated clusters: the routes of /api/v1/faults."""
 
 from __future__ import annotations
 
-import re
-from typing import Annotated
+from typing import Annotated, Any
 
-from fastapi import APIRouter, FastAPI, Path, Query, Request
+from fastapi import APIRouter, FastAPI, Path, Query
 from pydantic import BaseModel, Field
 from starlette.middleware import Middleware
-from starlette.routing import Match
-from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from shardlift.emulator.fault_requests import CSS_ROUTES, FaultRequest, Faults, call_name, simulated_clusters
-from shardlift.errors import DriverError, NotFoundError
+from shardlift.emulator.answers import AnswerFaults
+from shardlift.emulator.fault_requests import FaultRequest, Faults, simulated_clusters
+from shardlift.errors import NotFoundError
 from shardlift.model import Fault, FaultKind
 from shardlift.server.app import create_app
-from shardlift.server.auth.callers import Caller, authenticate
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import NATIVE_ERRORS, body_of
-from shardlift.server.errors import SERVER_ERROR, ApiError, Row
 from shardlift.server.names import is_name
 from shardlift.server.native.access import SignedIn, located
 from shardlift.server.native.schemas import iso_time
 from shardlift.service.service import Service
-from shardlift.simulator import faults
-from shardlift.simulator.clusters import SimulatedClusters
 
 router = APIRouter(prefix="/api/v1/faults", tags=["native"])
-
-_PATH = re.compile(r"/v[12]\.0/([0-9A-Za-z]{1,64})/clusters/([0-9a-fA-F-]{36})(?:/.*)?")
-_ROWS = {
-    429: Row(429, "APIGW.0308", "The throttling threshold has been reached."),
-    500: SERVER_ERROR,
-    502: Row(502, SERVER_ERROR.code, "Bad gateway."),
-    503: Row(503, SERVER_ERROR.code, "Service unavailable."),
-    504: Row(504, SERVER_ERROR.code, "Gateway timeout."),
-}
-_RETRY_LATER = frozenset({429, 503})
 
 
 class FaultBody(FaultRequest):
@@ -59,6 +43,10 @@ class FaultDocument(BaseModel):
     times: int | None = Field(description="How often it will still happen; null until you clear it")
     message: str | None = Field(description="The error message")
     lost: bool = Field(description="Whether the server carries out the call, and only its answer is lost")
+    code: str | None = Field(description="The error code of the answer")
+    body: Any = Field(description="The whole body of the answer")
+    delay_s: float | None = Field(description="Real seconds until the answer")
+    cut: bool = Field(description="Whether the connection ends without an answer")
 
 
 class FaultList(BaseModel):
@@ -114,13 +102,6 @@ def fault_list(found: tuple[Fault, ...]) -> FaultList:
     return FaultList(total=len(found), faults=[fault_document(fault) for fault in found])
 
 
-def create_emulator_app(service: Service) -> FastAPI:
-    """Return the app of `shardlift emulate`. It refuses what CSS refuses."""
-    app = create_app_with_faults(service)
-    app.state.strict = True
-    return app
-
-
 def create_app_with_faults(service: Service) -> FastAPI:
     """Return the app of `shardlift serve`, whose simulated clusters can have faults."""
     app = create_app(service)
@@ -130,78 +111,3 @@ def create_app_with_faults(service: Service) -> FastAPI:
         # Around the innermost one, which answers polls. So faults also get a request id and a line in the audit log.
         app.user_middleware.insert(-1, Middleware(AnswerFaults, clusters=clusters))
     return app
-
-
-class AnswerFaults:
-    """Answers CSS calls as their faults say. Only the owner of a cluster can meet its faults, or use them up."""
-
-    def __init__(self, app: ASGIApp, *, clusters: SimulatedClusters) -> None:
-        self._app = app
-        self._clusters = clusters
-
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        named = _PATH.fullmatch(scope["path"]) if scope["type"] == "http" else None
-        if named is None or not self._has_call_faults(named[2].lower()):
-            await self._app(scope, receive, send)
-            return
-        body = _Body(receive)
-        try:
-            caller = await _caller(scope, body)
-        except ApiError as error:
-            await error.response()(scope, receive, send)
-            return
-        fault = self._fault(scope, caller, named[1], named[2].lower())
-        if fault is None:
-            await self._app(scope, body.again, send)
-            return
-        if fault.lost:
-            await self._app(scope, body.again, _nowhere)
-        response = _answer(fault).response()
-        if response.status_code in _RETRY_LATER:
-            response.headers["Retry-After"] = "1"
-        await response(scope, receive, send)
-
-    def _has_call_faults(self, cluster_id: str) -> bool:
-        """Whether the cluster is simulated and has faults of calls."""
-        try:
-            active = faults.listed(self._clusters.get(cluster_id)) if self._clusters.has(cluster_id) else ()
-        except DriverError:
-            return False  # the call itself will report it
-        return any(fault.kind is FaultKind.CALL for fault in active)
-
-    def _fault(self, scope: Scope, caller: Caller, project_id: str, cluster_id: str) -> Fault | None:
-        cluster = self._clusters.get(cluster_id)
-        call = next((call_name(route) for route in CSS_ROUTES if route.matches(scope)[0] is Match.FULL), None)
-        if call is None or not caller.project_id == project_id == cluster.project_id:
-            return None
-        return faults.fault_of_call(cluster, call)
-
-
-class _Body:
-    """The messages of a request, which can be read twice."""
-
-    def __init__(self, receive: Receive) -> None:
-        self._receive = receive
-        self._messages: list[Message] = []
-
-    async def __call__(self) -> Message:
-        message = await self._receive()
-        self._messages.append(message)
-        return message
-
-    async def again(self) -> Message:
-        return self._messages.pop(0) if self._messages else await self._receive()
-
-
-async def _caller(scope: Scope, receive: Receive) -> Caller:
-    request = Request(scope, receive)
-    return await authenticate(request, request.headers.get("Authorization"), request.headers.get("X-Auth-Token"))
-
-
-def _answer(fault: Fault) -> ApiError:
-    row = _ROWS.get(fault.status or SERVER_ERROR.status, SERVER_ERROR)
-    return ApiError(row, fault.message or f"Fault {fault.id} causes this answer.")
-
-
-async def _nowhere(_message: Message) -> None:
-    return None

@@ -3,26 +3,29 @@
 from __future__ import annotations
 
 import asyncio
-import fcntl
-import os
+import contextvars
 import shlex
-import shutil
-import stat
-import tempfile
-import time
-import uuid
-from collections.abc import AsyncIterator, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager, suppress
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from shardlift.emulator.faults import create_emulator_app
+from fastapi import FastAPI
+from starlette.middleware import Middleware
+
+from shardlift.emulator import control, identity
+from shardlift.emulator.faults import create_app_with_faults
+from shardlift.emulator.images import own_images, patch_of
+from shardlift.emulator.journal import Journal, Recording
+from shardlift.emulator.start import Start, require_simulated
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.images.catalogue import Catalogue
-from shardlift.model import Cluster, InstanceType, Simulation, Strategy
+from shardlift.model import Cluster, InstanceType, Simulation, SnapshotState, Strategy
 from shardlift.server.backends import open_backend
 from shardlift.server.connections import Server, listen
+from shardlift.server.docs import NATIVE_ERRORS
+from shardlift.server.serve import Work
 from shardlift.service.opening import open_service
 from shardlift.service.profile import read_credentials
 from shardlift.service.requests import CreateCluster, Credentials, NodeGroup
@@ -34,20 +37,28 @@ NAME = "emulated"
 # How often the runner looks for new tasks. Upgrades take only seconds here.
 _REST_S = 0.05
 _LEASE_S = 60.0
-_TEMPORARY = "shardlift-emulated-"  # not `emulate-`: older versions lock no folder, and their emulators may still run
-_LOCKED_WITHIN_S = 60  # a process locks its new folder long before that
-_MEMORY = Path("/dev/shm")  # noqa: S108  (a file system in memory; our folder in it has a random name)
+_NODES = 3
+_SNAPSHOT = "at-the-start"
 
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """The cluster that the emulator creates."""
+    """The cluster that the emulator creates, and how it answers.
+
+    `strict`: it refuses all that CSS refuses. `snapshot`: the cluster has one of all indices. `images`: further ones,
+    each `NAME` or `NAME=ID`. `password`: of `user`; by default, the secret key.
+    """
 
     image: str = IMAGE
     groups: tuple[NodeGroup, ...] = (NodeGroup(InstanceType.ESS, 3),)
     zones: tuple[str, ...] = ("zone-a", "zone-b", "zone-c")
     strategy: Strategy = Strategy.DRAIN
     simulation: Simulation = field(default_factory=Simulation)
+    strict: bool = False
+    snapshot: bool = False
+    images: tuple[str, ...] = ()
+    user: str = NAME
+    password: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +72,8 @@ class Ready:
     token: str
     cluster_id: str
     cluster_name: str
+    user: str
+    password: str
     home: Path | None = None
 
     def environment(self) -> Mapping[str, str]:
@@ -73,6 +86,8 @@ class Ready:
             "CSS_SK": self.sk,
             "CSS_TOKEN": self.token,
             "CSS_CLUSTER_ID": self.cluster_id,
+            "CSS_USER": self.user,
+            "CSS_PASSWORD": self.password,
             "HUAWEICLOUD_SDK_AK": self.ak,
             "HUAWEICLOUD_SDK_SK": self.sk,
         }
@@ -87,88 +102,126 @@ def with_zones(settings: Settings, shape: Shape) -> Settings:
     return settings.model_copy(update={"zones": ",".join(sorted(settings.zone_names | {*shape.zones}))})
 
 
-@contextmanager
-def temporary_home(base: Path | None = None) -> Iterator[Path]:
-    """Create a temporary folder, in memory if possible, and remove it at the end.
-
-    Its process locks it. Folders that killed processes have left in the same place are removed first.
-    """
-    if base is None:
-        base = _MEMORY if os.access(_MEMORY, os.W_OK) else Path(tempfile.gettempdir())
-    _remove_left(base)
-    home = Path(tempfile.mkdtemp(prefix=_TEMPORARY, dir=base))
-    lock = os.open(home, os.O_RDONLY)
-    try:
-        fcntl.flock(lock, fcntl.LOCK_SH)
-        yield home
-    finally:
-        shutil.rmtree(home, ignore_errors=True)
-        os.close(lock)
+def strict_nodes(zones: Sequence[str]) -> int:
+    """Return the fewest data nodes with which CSS upgrades a cluster: three, and two in each zone."""
+    return max(2 * len(zones), _NODES)
 
 
-def _remove_left(base: Path) -> None:
-    """Remove our own folders that no process uses."""
-    mode = base.stat().st_mode
-    if mode & stat.S_IWOTH and not mode & stat.S_ISVTX:
-        return  # here, another user could replace a folder after we have looked at it
-    for path in base.glob(f"{_TEMPORARY}*"):
-        with suppress(OSError):  # it has gone, or belongs to another user, or its process holds the lock
-            found = path.lstat()
-            if found.st_uid != os.geteuid() or time.time() - found.st_mtime < _LOCKED_WITHIN_S:
-                continue
-            lock = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
-            try:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                shutil.rmtree(path, ignore_errors=True)
-            finally:
-                os.close(lock)
+class Emulation:
+    """One emulator: its app, its work in the background, and what it remembers for tests."""
 
+    def __init__(self, shape: Shape, work: Work) -> None:
+        self._shape = shape
+        self._work = work
+        self.journal = Journal()
+        self.account: identity.Account | None = None
+        self._turn = asyncio.Lock()
+        self._service: Service
+        self._start: Start
+        self._working: asyncio.Task[None]
 
-async def make_ready(service: Service, credentials: Credentials, shape: Shape, home: Path | None = None) -> Ready:
-    """Create the cluster, or use that of an earlier run on this home. Raises UsageError."""
-    cluster = await _known(service, credentials.project_id) or await service.create_cluster(
-        CreateCluster(
-            project_id=credentials.project_id,
-            name=NAME,
-            image=shape.image,
-            groups=shape.groups,
-            zones=shape.zones,
-            driver="sim",
-            strategy=shape.strategy,
-            simulation=shape.simulation,
+    def app(self, service: Service) -> FastAPI:
+        self._service = service
+        app = create_app_with_faults(service)
+        app.state.emulation, app.state.strict = self, self._shape.strict
+        app.include_router(control.router, responses=NATIVE_ERRORS)
+        app.include_router(identity.router)
+        app.user_middleware.insert(0, Middleware(Recording, journal=self.journal))
+        return app
+
+    @asynccontextmanager
+    async def working(self, service: Service) -> AsyncIterator[None]:
+        self._service = service
+        await self._begin_work()
+        try:
+            yield
+        finally:
+            await self._end_work()
+
+    async def make_ready(self, credentials: Credentials, home: Path | None = None) -> Ready:
+        """Create the cluster, or use that of an earlier run on this home. Raises UsageError."""
+        service, shape, project_id = self._service, self._shape, credentials.project_id
+        image = await self._add_images()
+        cluster = await _known(service, project_id) or await service.create_cluster(
+            CreateCluster(
+                project_id, NAME, image, shape.groups, shape.zones, "sim", shape.strategy, None, shape.simulation
+            )
         )
-    )
-    await _offer_patch(service, cluster)
-    return Ready(
-        url=credentials.url,
-        project_id=credentials.project_id,
-        ak=credentials.ak,
-        sk=credentials.sk,
-        token=credentials.token,
-        cluster_id=cluster.id,
-        cluster_name=cluster.name,
-        home=home,
-    )
+        await self.offer_patch(cluster)
+        if shape.snapshot:
+            await _take_snapshot(service, cluster)
+        self._start = await Start.of(service)
+        self.account = identity.Account(shape.user, shape.password or credentials.sk, project_id, credentials.token)
+        return Ready(
+            url=credentials.url,
+            project_id=project_id,
+            ak=credentials.ak,
+            sk=credentials.sk,
+            token=credentials.token,
+            cluster_id=cluster.id,
+            cluster_name=cluster.name,
+            user=self.account.user,
+            password=self.account.password,
+            home=home,
+        )
+
+    async def offer_patch(self, cluster: Cluster) -> None:
+        """Add a newer image of a simulated cluster's version to the catalogue, unless there is one."""
+        service, backend = self._service, self._service.backend
+        if kind_of(cluster.driver).real or any(node.image_id != cluster.image_id for node in cluster.nodes):
+            return  # with two images, it has an upgrade to finish first
+        async with self._turn:
+            if not await service.targets(cluster.id, "same"):
+                patch = patch_of(backend.image(cluster.image_id), backend.images(), service.clock.now())
+                await asyncio.to_thread(Catalogue(service.settings.images_path).put, patch)
+
+    async def reset(self) -> None:
+        """Return to the start, also in the middle of a task. Raises RefusedError if the home has anything real."""
+        async with self._turn:
+            await require_simulated(self._service)
+            await self._end_work()
+            try:
+                await self._start.restore(self._service)
+                self.journal.clear()
+            finally:
+                await self._begin_work()
+
+    async def _add_images(self) -> str:
+        """Add the own images, and return that of the cluster. `engine:version` does not mean one of them."""
+        backend, asked = self._service.backend, self._shape.image
+        own = own_images(self._shape.images, backend.images())
+        first = next((one for one in own if asked in {one.id, one.display_name}), None) or backend.image(asked)
+        for image in own:
+            await asyncio.to_thread(Catalogue(self._service.settings.images_path).put, image)
+        return first.id
+
+    async def _begin_work(self) -> None:
+        """Let the work run in a task of its own, so that it is no part of the request for a reset."""
+        begun = asyncio.get_running_loop().create_future()
+
+        async def work() -> None:
+            async with self._work(self._service):
+                begun.set_result(None)
+                await asyncio.Event().wait()
+
+        self._working = asyncio.create_task(work(), context=contextvars.Context())
+        for ended in (await asyncio.wait({begun, self._working}, return_when=asyncio.FIRST_COMPLETED))[0]:
+            ended.result()
+
+    async def _end_work(self) -> None:
+        self._working.cancel()
+        await asyncio.wait({self._working})
+        if not self._working.cancelled():
+            self._working.result()
 
 
-async def _offer_patch(service: Service, cluster: Cluster) -> None:
-    """Add a newer image of the cluster's version to the catalogue, unless there is one.
-
-    With it, people can test automation that installs patches with the upgrade type `same`. The image names the same
-    archive as the present one.
-    """
-    if await service.targets(cluster.id, "same"):
-        return
-    present = service.backend.image(cluster.image_id)
-    number = sum(image.reference == present.reference for image in service.backend.images())
-    patch = replace(
-        present,
-        id=str(uuid.uuid4()),
-        display_name=f"{present.version}_1.{number}.0_{service.clock.now():%m%d}",
-        description=f"Patch {number} of {present.reference}, for tests in the emulator",
-        priority=present.priority + 1,
-    )
-    await asyncio.to_thread(Catalogue(service.settings.images_path).put, patch)
+async def _take_snapshot(service: Service, cluster: Cluster) -> None:
+    """Take a snapshot of all indices, unless there is one."""
+    clock = service.backend.clock(cluster, service.clock)
+    if not await service.snapshots.list(cluster):
+        await service.snapshots.create(cluster, _SNAPSHOT)
+    while any(one.seen.state is SnapshotState.RUNNING for one in await service.snapshots.list(cluster)):
+        await clock.sleep(1)
 
 
 async def _known(service: Service, project_id: str) -> Cluster | None:
@@ -201,15 +254,16 @@ async def emulating(settings: Settings, shape: Shape) -> AsyncIterator[tuple[Ser
     settings = with_zones(settings, shape).model_copy(update=leases)
     async with open_service(settings, backend=backend, role="serve", alone=True) as service:
         credentials = await service.create_project(NAME)
-        async with _answering(service) as url, _driving(service):
-            yield service, await make_ready(service, replace(credentials, url=url), shape)
+        emulation = Emulation(shape, _driving)
+        async with _answering(emulation.app(service), settings) as url, emulation.working(service):
+            yield service, await emulation.make_ready(replace(credentials, url=url))
 
 
 @asynccontextmanager
-async def _answering(service: Service) -> AsyncIterator[str]:
-    with listen(service.settings) as listener:
-        url = f"http://{service.settings.host}:{listener.getsockname()[1]}"
-        server = Server(create_emulator_app(service), listener, service.settings)
+async def _answering(app: FastAPI, settings: Settings) -> AsyncIterator[str]:
+    with listen(settings) as listener:
+        url = f"http://{settings.host}:{listener.getsockname()[1]}"
+        server = Server(app, listener, settings)
         serving = asyncio.create_task(server.serve())
         listening = asyncio.create_task(server.listening.wait())
         try:

@@ -1,12 +1,13 @@
 """For tests of automation that uses the CSS API: a server with a simulated cluster and faults.
 
-In a conftest: `from shardlift.emulator.testing import css_emulator`. Outside pytest: `with emulator() as css: ...`.
+With pytest, a test asks for the fixture `css_emulator`. Without: `with emulator() as css: ...`.
 docs/emulator.md has examples of both.
 """
 
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import json
 import logging
 import sys
@@ -18,21 +19,23 @@ import urllib.request
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
 from typing import Any
 
 import structlog
 
-from shardlift.emulator.server import IMAGE, Ready, Shape, emulating, temporary_home
+from shardlift.emulator.homes import temporary_home
+from shardlift.emulator.server import IMAGE, NAME, Ready, Shape, emulating, strict_nodes
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.model import InstanceType, Simulation, Strategy
 from shardlift.service.requests import NodeGroup
 from shardlift.settings import OLD_NAMES, Settings
 
 try:
-    import pytest
-except ImportError:  # `emulator` works without it
-    pytest = None  # type: ignore[assignment]  # below, we only check whether it is None
+    from shardlift.emulator.plugin import css_emulator
+except ImportError:  # `emulator` works without pytest
+    css_emulator = None  # type: ignore[assignment]  # `shardlift.testing` names it
+
+__all__ = ["Emulator", "css_emulator", "emulator"]
 
 SPEED = 600.0
 _START_S = 60.0
@@ -43,7 +46,14 @@ _CLUSTERS_MAX = 1000
 _UNLIMITED = {"key_rate_per_s": 0, "refused_rate_per_s": 0, "project_streams_max": 10_000}
 
 
-@dataclass(frozen=True, slots=True)
+class _Default(int):
+    """A number that the caller has not given."""
+
+
+_NODES = _Default(3)
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
 class Emulator:
     """A running emulator. Configure your clients with these fields."""
 
@@ -54,6 +64,25 @@ class Emulator:
     token: str
     cluster_id: str
     cluster_name: str
+    user: str = ""
+    password: str = ""
+
+    def requests(self, call: str | None = None) -> list[dict[str, Any]]:
+        """Return the requests to the CSS API, oldest first, or only those of one call, such as `upgrade_core`.
+
+        Each has `call`, `method`, `path`, `query`, `headers`, `body`, `at`, and the `status` of its answer.
+        """
+        query = f"?{urllib.parse.urlencode({'call': call})}" if call else ""
+        found: list[dict[str, Any]] = self.call("GET", f"/api/v1/emulator/requests{query}")["requests"]
+        return found
+
+    def clear_requests(self) -> None:
+        """Forget all requests so far."""
+        self.call("DELETE", "/api/v1/emulator/requests")
+
+    def reset(self) -> None:
+        """Return to the start: no tasks, no faults, no requests. All fields of this object stay valid."""
+        self.call("POST", "/api/v1/emulator/reset")
 
     def add_fault(self, kind: str, *, cluster_id: str | None = None, **fields: object) -> str:
         """Add a fault, and return its id. docs/emulator.md lists the kinds and their fields.
@@ -94,7 +123,7 @@ class Emulator:
         )
         try:
             with urllib.request.urlopen(request, timeout=_CALL_S) as response:  # noqa: S310  (the same)
-                answer: dict[str, Any] = json.load(response)
+                answer: dict[str, Any] = json.loads(response.read() or b"{}")
         except urllib.error.HTTPError as error:
             with error:
                 details = json.load(error)
@@ -113,26 +142,37 @@ class Emulator:
 @contextmanager
 def emulator(
     *,
-    nodes: int = 3,
+    nodes: int = _NODES,
     zones: Sequence[str] = ("zone-a", "zone-b", "zone-c"),
     image: str = IMAGE,
     strategy: Strategy = Strategy.DRAIN,
     data_bytes: int = 2**28,
     speed: float = SPEED,
+    strict: bool = False,
+    snapshot: bool = False,
+    images: Sequence[str] = (),
+    user: str = NAME,
+    password: str = "",
     **settings: object,
 ) -> Iterator[Emulator]:
     """Run a server with a green simulated cluster in a thread, on a free port of 127.0.0.1.
 
+    docs/emulator.md describes the options. By default, there are three nodes, and with `strict` two in each zone.
     `settings`: fields of `shardlift.settings.Settings`, also by earlier names. Raises ShardliftError if the server does
     not start or stop.
     """
     settings = {_present(name): value for name, value in settings.items()}
     shape = Shape(
         image=image,
-        groups=(NodeGroup(InstanceType.ESS, nodes),),
+        groups=(NodeGroup(InstanceType.ESS, strict_nodes(zones) if strict and nodes is _NODES else int(nodes)),),
         zones=tuple(zones),
         strategy=strategy,
         simulation=Simulation(data_bytes=data_bytes, speed=speed),
+        strict=strict,
+        snapshot=snapshot,
+        images=(images,) if isinstance(images, str) else tuple(images),
+        user=user,
+        password=password,
     )
     _quiet()
     with temporary_home() as home:
@@ -140,9 +180,7 @@ def emulator(
         thread = _Thread(Settings(**{**given, "home": home, "host": "127.0.0.1", "port": 0}), shape)  # type: ignore[arg-type]
         ready = thread.begin()
         try:
-            yield Emulator(
-                ready.url, ready.project_id, ready.ak, ready.sk, ready.token, ready.cluster_id, ready.cluster_name
-            )
+            yield Emulator(**{one.name: getattr(ready, one.name) for one in dataclasses.fields(Emulator)})
         finally:
             thread.end()
 
@@ -217,14 +255,3 @@ class _Thread:
             self._ready = ready
             self._started.set()
             await self._over.wait()
-
-
-if pytest is not None:
-
-    @pytest.fixture
-    def css_emulator() -> Iterator[Emulator]:
-        """A new emulator for each test: three nodes in three zones, 600 times as fast as real time."""
-        with emulator() as running:
-            yield running
-else:
-    css_emulator = None  # `shardlift.testing` names it

@@ -22,7 +22,7 @@ from shardlift.model.values.releases import similar
 from shardlift.reading import text_of
 
 _LOCK_TIMEOUT_S = 30
-_ADDED_PRIORITY = 1000
+_ADDED, _ADDED_PRIORITY = "added.toml", 1000
 _Stamp = tuple[int, int, int] | None
 
 _log = structlog.get_logger(__name__)
@@ -46,7 +46,7 @@ class Catalogue:
     """
 
     def __init__(self, images_path: Path) -> None:
-        self._added_path = images_path / "added.toml"
+        self._added_path = images_path / _ADDED
         self._added_file = str(self._added_path)
         shipped = resources.files("shardlift.images").joinpath("catalogue.toml").read_text("utf-8")
         self._shipped = tuple(image_of(table, "the shipped catalogue") for table in tomllib.loads(shipped)["image"])
@@ -165,6 +165,18 @@ class Catalogue:
                 found.old_ids[str(table["id"])] = image.id
             found.images[image.id] = image
         return replace(found, problems=tuple(problems))
+
+
+def added_images(images_path: Path) -> bytes:
+    """Return the images that a home has added, for `restore_added`."""
+    file = images_path / _ADDED
+    return file.read_bytes() if file.exists() else b""
+
+
+def restore_added(images_path: Path, added: bytes) -> None:
+    """Forget the images that were added since. Their archives stay."""
+    if added_images(images_path) != added:
+        write_file(images_path / _ADDED, text_of(added, "#"))
 
 
 def _require_free_name(image: Image, images: Iterable[Image]) -> None:

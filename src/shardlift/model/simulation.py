@@ -42,7 +42,8 @@ class Fault:
 
     `node` is a node's name, `order` a sub-step, `call` an operation of the CSS API, `status` what it answers instead,
     `factor` how many times slower. `times`: how often it still strikes, None until it is cleared. `lost`: the call is
-    carried out first, and only its answer is lost.
+    carried out first, and only its answer is lost. `code` and `body`: of that answer. `delay_s`: real seconds before
+    it. `cut`: the connection ends instead. A call with neither `status` nor `cut` works, but late.
     """
 
     id: str
@@ -56,3 +57,7 @@ class Fault:
     times: int | None = None
     message: str | None = None
     lost: bool = False
+    code: str | None = None
+    body: object = None
+    delay_s: float | None = None
+    cut: bool = False

@@ -14,6 +14,7 @@ from shardlift.model.image import Image
 from shardlift.model.plan import Plan
 from shardlift.model.policy import Policy
 from shardlift.model.wait import Wait, paused
+from shardlift.readable import some
 
 
 class TaskKind(StrEnum):
@@ -220,8 +221,8 @@ def partial_account(task: Task, done: Sequence[str], image: Image | None) -> str
     `image` is the task's target, None when it has left the catalogue.
     """
     left = [name for name in task.total if name not in done]
-    named = f" ({', '.join(done)})" if done else ""
-    before = f", {', '.join(left)} as before" if left else ""
+    named = f" ({some(done)})" if done else ""
+    before = f", {some(left)} as before" if left else ""
     target = task.image_id if image is None else _target_name(task.plan, image)
     return f"{len(done)} of {len(task.total)} nodes {task.kind.done_word.format(image=target)}{named}{before}"
 

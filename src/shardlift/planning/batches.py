@@ -59,6 +59,19 @@ def make_batches(rule_input: RuleInput) -> Batches:
     return singles if any(finding.severity is Severity.BLOCK for finding in found) else batches
 
 
+def why_alone(rule_input: RuleInput) -> str:
+    """Return why `make_batches` lets each node stop alone, though the strategy keeps the data."""
+    data = len(expected_data(rule_input))
+    limit = min(rule_input.batch_size, data // 2)
+    if limit < 2:  # noqa: PLR2004  (as above)
+        return f"at most half of the {data} data nodes may be away"
+    found = check_batches(replace(rule_input, budget=limit), _grouped(rule_input, limit))
+    return next(
+        (finding.reason for finding in found if finding.severity is Severity.BLOCK),
+        "they must be of one zone and tier, have no copies of the same shard, and not both be needed as masters",
+    )
+
+
 def _grouped(rule_input: RuleInput, limit: int) -> Batches:
     seen, members = rule_input.seen, rule_input.seen.members
     # Any two nodes share a shard with a copy on every data node. The rule checks that one started copy stays.

@@ -18,6 +18,7 @@ from shardlift.errors import ShardliftError
 from shardlift.server import metrics, native
 from shardlift.server.auth.callers import authenticate, css_caller
 from shardlift.server.bare_app import api_error, bare_app, operation_id, shardlift_error
+from shardlift.server.css import clusters as css_clusters
 from shardlift.server.css import moves as css_moves
 from shardlift.server.css import snapshots as css_snapshots
 from shardlift.server.css import upgrades as css_upgrades
@@ -32,6 +33,7 @@ from shardlift.server.web.visitors import PageError
 if TYPE_CHECKING:
     from shardlift.service.service import Service
 
+CSS_ROUTERS = (css_clusters.router, css_upgrades.router, css_moves.router, css_snapshots.router)
 # More than anybody has, and far fewer than the server's connections.
 _PAGES_MAX = 500
 _POLL = re.compile(r"/v1\.0/(?P<project_id>[^/]+)/clusters/(?P<cluster_id>[^/]+)/upgrade/detail")
@@ -58,8 +60,8 @@ def create_app(service: Service, *, clock: Clock | None = None) -> FastAPI:
 def _routes() -> tuple[BaseRoute, ...]:
     """Return the routes of all APIs. They prepare themselves at their first request, once for all apps of a process."""
     router = APIRouter(generate_unique_id_function=operation_id)
-    for part in (css_upgrades, css_moves, css_snapshots):
-        router.include_router(part.router, responses=CSS_ERRORS)
+    for part in CSS_ROUTERS:
+        router.include_router(part, responses=CSS_ERRORS)
     for name in native.PARTS:
         router.include_router(import_module(name).router, responses=NATIVE_ERRORS)
     router.include_router(metrics.router)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 import secrets
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import structlog
@@ -20,6 +22,7 @@ from shardlift.server.auth.limits import make_limits
 from shardlift.server.bodies import css_problem, first_problem
 from shardlift.server.errors import (
     BAD_PARAMETER,
+    NO_SUCH_CALL,
     NOT_FOUND,
     SERVER_ERROR,
     WRONG_METHOD,
@@ -27,6 +30,7 @@ from shardlift.server.errors import (
     Row,
     css_error,
     native_error,
+    shown,
 )
 from shardlift.server.middleware import RequestGuard
 from shardlift.server.waiting import Waiting
@@ -40,6 +44,7 @@ _DESCRIPTION = """Upgrades Elasticsearch and OpenSearch clusters node by node.
 token. **native** is Shardlift's own API, with node states, checks, plans, evidence and events.
 To try calls here, press *Authorize* and paste the token that `shardlift credentials` shows.
 """
+_CSS_PATH = re.compile(r"/v\d(\.\d)?/")
 _TAGS = [
     {"name": "CSS", "description": "The upgrade family of the CSS API"},
     {"name": "native", "description": "Shardlift's own API: everything that CSS has no calls for"},
@@ -66,7 +71,8 @@ def bare_app(service: Service, clock: Clock | None = None) -> FastAPI:
     app.state.service = service
     app.state.clock = clock or SystemClock()
     app.state.owner_token = secrets.token_urlsafe(32)  # for who can read the home, or runs the app in their own process
-    app.state.strict = False  # True in the emulator (see `css.earlier`)
+    app.state.emulation = None  # only the emulator has one
+    app.state.strict = False  # see `css.strict`
     app.state.logs_errors = True  # False in a command, which reports errors itself
     app.state.waiting = Waiting(service.settings.project_streams_max, "event streams and long polls of this project")
     app.state.is_page = lambda _request: False  # and `error_page`, if the app has pages
@@ -90,8 +96,8 @@ def _is_native(request: Request) -> bool:
 def _answer(request: Request, error: ApiError, cause: Exception | None = None) -> Response:
     request.scope[CODE] = error.row.code
     if request.app.state.is_page(request):
-        shown: Response = request.app.state.error_page(request, cause or error, error.row.status)
-        return shown
+        page: Response = request.app.state.error_page(request, cause or error, error.row.status)
+        return page
     return error.response()
 
 
@@ -122,6 +128,9 @@ async def _http_error(request: Request, error: Exception) -> Response:
     known = {404: NOT_FOUND, 405: WRONG_METHOD}
     row = known.get(error.status_code, Row(error.status_code, BAD_PARAMETER.code, BAD_PARAMETER.text))
     detail = "" if row is NOT_FOUND else str(error.detail)
+    if error.status_code in known and _CSS_PATH.match(path := request.scope["path"]):
+        row = NO_SUCH_CALL if row is NOT_FOUND else replace(NO_SUCH_CALL, status=row.status)
+        detail = f"You sent {shown(f'{request.method} {path}')}. /docs lists the calls that it has."
     response = _answer(request, ApiError(row, detail))
     response.headers.update(error.headers or {})
     return response

@@ -26,6 +26,7 @@ from shardlift.errors import (
 )
 from shardlift.model import Finding, Severity
 from shardlift.service.agencies import AgencyDeniedError, AgencyNameError
+from shardlift.service.upgrade_types import UnreachedError
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +64,8 @@ NO_VPC_ENDPOINT = Row(400, "CSS.5182", "The VPC endpoint service is not enabled.
 NO_NODE = Row(404, "CSS.0022", "The instance does not exist or has been deleted.")
 UNAUTHENTICATED = Row(401, "APIGW.0301", "Incorrect IAM authentication information.")
 BODY_TOO_LARGE = Row(413, "CSS.0001", "Incorrect parameters.")
+# The gateway of CSS answers this code with 404. Terraform would then forget a resource that exists.
+NO_SUCH_CALL = Row(400, "APIGW.0101", "Shardlift does not have this call.")
 WRONG_METHOD = Row(405, "CSS.0001", "Incorrect parameters.")
 
 # Rules for which CSS has its own error codes. All other rules answer CHECK_FAILED. The first rule here that blocks
@@ -129,6 +132,8 @@ def css_error(error: ShardliftError) -> ApiError:
     if isinstance(error, RefusedError):
         return _refused(error)
     row = next(row for kind, row, _ in _ANSWERS if isinstance(error, kind))
+    if isinstance(error, UnreachedError):
+        row = UNSUPPORTED
     text = _text(error)
     details = {NO_ACCESS: "", BAD_AGENCY: f"agency: {text}", NOT_PERMITTED: text[:1].upper() + text[1:]}
     return ApiError(row, details.get(row, text))

@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 import uvloop
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol, RequestResponseCycle
 
+CUT = "shardlift.cut"  # in the scope of a request: a function that ends its connection without an answer
 HEAD_MAX_BYTES = 64 * 1024
 _URL_MAX_BYTES = 2048  # ours are short, and a wrong signature over a long one takes 100 ms to check
 _HEADERS_MAX = 100
@@ -42,6 +43,10 @@ class LimitedHttp(HttpToolsProtocol):
         """Return how much of the answers the client has not taken yet, apart from what the system has buffered."""
         transport: asyncio.Transport | None = self.transport  # None during the TLS handshake
         return 0 if transport is None else transport.get_write_buffer_size()
+
+    def on_message_begin(self) -> None:
+        super().on_message_begin()
+        self.scope[CUT] = self.transport.abort  # type: ignore[literal-required]  # ASGI allows further keys
 
     def on_headers_complete(self) -> None:
         too_large = len(self.url) > _URL_MAX_BYTES or len(self.headers) > _HEADERS_MAX

@@ -11,7 +11,7 @@ from pydantic import BeforeValidator, Field
 _UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 _NAME = re.compile(r"[A-Za-z0-9._:-]{1,128}")
 _IPV6_SITE_BITS = 64
-_WHOLE = re.compile(r"-?[0-9]{1,9}")
+_WHOLE = re.compile(r"-?[0-9]{1,30}")
 
 UPGRADE_TYPES = {"same": "same", "cross": "cross", "cross-engine": "cross-engine", "crossEngine": "cross-engine"}
 
@@ -47,3 +47,4 @@ def _whole(value: object) -> object:
 # pydantic alone would take "1.0", " 1 " and "1_0" for whole numbers.
 Whole = BeforeValidator(_whole)
 Counted = Annotated[int, Field(ge=1, le=1000)]
+Place = Annotated[int, Field(ge=1, le=2**31 - 1)]

@@ -8,8 +8,9 @@ import os
 import signal
 import socket
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 import structlog
@@ -32,6 +33,7 @@ _log = structlog.get_logger(__name__)
 
 
 Readied = Callable[[Service, str], Awaitable[None]]
+Work = Callable[[Service], AbstractAsyncContextManager[None]]
 
 
 async def _nothing(_service: Service, _url: str) -> None:
@@ -44,17 +46,18 @@ def run(
     *,
     readied: Readied = _nothing,
     make_app: Callable[[Service], FastAPI] = create_app,
+    work: Work | None = None,
 ) -> int:
     """Serve until SIGINT or SIGTERM, then return 0. Raises BusyError if another process serves this home.
 
     `readied` is called with the service and its URL once the server listens. If it raises, the server ends.
-    `make_app` adds the faults of simulated clusters, which this folder does not know.
+    `make_app` adds the faults of simulated clusters, which this folder does not know. `work` replaces `working`.
     """
     prepare_home(settings.home)
     with no_server(settings.home):
         (settings.home / "serve.json").unlink(missing_ok=True)  # of a server that was killed
         try:
-            http_server.run(_serve(settings, observer, readied, make_app))
+            http_server.run(_serve(settings, work or partial(working, observer=observer), readied, make_app))
         finally:
             (settings.home / "serve.json").unlink(missing_ok=True)
     return 0
@@ -99,7 +102,7 @@ class _Server(connections.Server):
 
 async def _serve(
     settings: Settings,
-    observer: Callable[[Event], None],
+    work: Work,
     readied: Readied,
     make_app: Callable[[Service], FastAPI],
 ) -> None:
@@ -117,7 +120,7 @@ async def _serve(
         await first_project(service, url)
         await follow_server(service, url)
         server = _Server(make_app(service), listener, settings, files)
-        async with working(service, observer):
+        async with work(service):
             starting = asyncio.create_task(_ready(server, service, url, readied))
             http_server.freeze_garbage()
             try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import uuid
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
@@ -114,21 +114,34 @@ class Adoption:
             return cluster
         try:
             async with self._backend.engine(cluster) as engine:
-                members = {member.name: member for member in await engine.nodes()}
+                found = self.as_it_runs(cluster, await engine.nodes())
         except EngineError:  # the check says so
             return cluster
-        nodes = tuple(self._running(cluster, node, members.get(node.name)) for node in cluster.nodes)
-        if nodes == cluster.nodes:
-            return cluster
-        oldest = min(members.values(), key=lambda member: member.release)
-        found = replace(
-            cluster, nodes=nodes, engine=oldest.engine, version=oldest.version, image_id=self._image_id(oldest)
-        )
-        if keep:
+        if keep and found is not cluster:
             _, newest = await self._store.tasks(cluster.id, limit=1)
             if not any(map(_may_be_retried, newest)):  # a retry needs to know what its nodes ran before
                 await self._store.replace_cluster(found)
         return found
+
+    def as_it_runs(self, cluster: Cluster, members: Sequence[NodeSeen]) -> Cluster:
+        """Return the cluster with the releases of these members, if it is adopted and idle."""
+        if kind_of(cluster.driver).owned or cluster.busy_with is not None:
+            return cluster
+        by_name = {member.name: member for member in members}
+        nodes = tuple(self._running(cluster, node, by_name.get(node.name)) for node in cluster.nodes)
+        if nodes == cluster.nodes:
+            return cluster
+        oldest = min(members, key=lambda member: member.release)
+        return replace(
+            cluster, nodes=nodes, engine=oldest.engine, version=oldest.version, image_id=self._image_id(oldest)
+        )
+
+    def logs_in(self, cluster: Cluster) -> bool:
+        """Return whether Shardlift sends a password, a key or a certificate to the cluster."""
+        if cluster.access is None:
+            return False
+        access = access_of(self._encryption, cluster)
+        return bool(access.authorization or access.client_pem)
 
     def _running(self, cluster: Cluster, node: Node, member: NodeSeen | None) -> Node:
         if member is None:

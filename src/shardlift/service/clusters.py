@@ -38,12 +38,12 @@ _ROUND_S = 0.3
 _LEASES_MAX = 4
 _GIVEN_BACK_S = 3.0
 _CLAIM_POLL_S = 0.5
-# Names of the CSS contract for data and cold nodes; the other two are ours.
+# As CSS has them. No public text names its client nodes.
 _NODE_NAMES = {
     InstanceType.ESS: "{}-ess-esn-{}-1",
     InstanceType.COLD: "{}-ess-cold-esn-{}-1",
-    InstanceType.CLIENT: "{}-ess-client-ecn-{}-1",
-    InstanceType.MASTER: "{}-ess-master-emn-{}-1",
+    InstanceType.CLIENT: "{}-ess-client-esn-{}-1",
+    InstanceType.MASTER: "{}-ess-master-esn-{}-1",
 }
 
 
@@ -195,7 +195,7 @@ class ClusterMaker:
         if known.status is not ClusterStatus.CREATING:
             return None
         same = (
-            [(node.name, node.instance_type, node.zone) for node in known.nodes] == _planned(request)
+            [(node.instance_type, node.zone) for node in known.nodes] == [one[1:] for one in _planned(request)]
             and (known.image_id, known.driver, known.strategy) == (image.id, request.driver, request.strategy)
             and request.heap_mib in {None, known.heap_mib}
         )

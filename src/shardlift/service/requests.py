@@ -76,6 +76,7 @@ class UpgradeRequest:
     engine), `cross-engine`, or None for any. `backup_check`: every index must be in a successful snapshot.
     `load_check`: refuse while the nodes are under load. `policy`: how the task goes from node to node.
     `rehearse`: over SSH, first start a copy of each node with the image. None: an upgrade does, a check does not.
+    `needs_batches`: refuse if each node would stop alone, for clients that see no plan beforehand.
     """
 
     cluster_id: str
@@ -88,6 +89,7 @@ class UpgradeRequest:
     batch_size: int = 1
     policy: Policy = field(default_factory=Policy)
     rehearse: bool | None = None
+    needs_batches: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,6 +176,7 @@ class Intent:
     backup_check: bool = False
     load_check: bool = False
     batch_size: int = 1
+    needs_batches: bool = False
     policy: Policy = field(default_factory=Policy)
     rehearse: bool | None = None
 

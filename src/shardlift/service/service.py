@@ -42,6 +42,7 @@ from shardlift.model import (
     TaskStatus,
     TrafficHook,
 )
+from shardlift.planning.batches import why_alone
 from shardlift.planning.runbook import Action, runbook
 from shardlift.printed import command
 from shardlift.service.adoption import Adopted, Adoption
@@ -58,6 +59,7 @@ from shardlift.service.keys import Keys
 from shardlift.service.monitor import Monitor
 from shardlift.service.node_work import NodeWork
 from shardlift.service.operations import Operation, Operations, Progress
+from shardlift.service.presence import Presences
 from shardlift.service.reindexing import IndexRebuilder
 from shardlift.service.requests import (
     CheckReport,
@@ -127,17 +129,18 @@ class Service:
         self.follower = Follower(database, self.store, clock, self._with_turn)
         self.sessions = Sessions(SessionStore(database), clock)
         self.monitor = Monitor(backend, clock)
+        self.presences = Presences(backend, clock)
         self._hooks = Hooks(HookStore(database, kept.encryption), self.store, backend, settings)
         self._maker = ClusterMaker(
             self.store, self.leases, backend, settings, clock, site=self.sites[1] if self.sites else ""
         )
-        self._adoption = Adoption(self.store, backend, kept.encryption, clock, settings)
+        self.adoption = Adoption(self.store, backend, kept.encryption, clock, settings)
         self.rebuilder = IndexRebuilder(self.store, backend, clock, self.operations, self._maker.owned)
         self.upgrade_paths = UpgradePaths(
             self.store, backend, clock, self._submit, self._control.abort, rebuilder=self.rebuilder
         )
         self.spare_hosts = SpareHosts(self.store, backend, kept.encryption, self._maker.owned)
-        self._node_work = NodeWork(self.store, backend, settings, clock, self._adoption, self.spare_hosts, self._submit)
+        self._node_work = NodeWork(self.store, backend, settings, clock, self.adoption, self.spare_hosts, self._submit)
         self.snapshots = Snapshots(SnapshotStore(database), self.store, backend, clock, self._maker.owned)
 
     def runner(self, **more: Any) -> Runner:
@@ -179,7 +182,8 @@ class Service:
 
     async def targets(self, cluster_id: str, upgrade_type: str, project_id: str | None = None) -> tuple[Image, ...]:
         """Return the images that an upgrade of this type accepts, the most recommended first."""
-        return targets(await self.cluster(cluster_id, project_id), upgrade_type, self.backend.images())
+        cluster = await self.adoption.refreshed(await self.cluster(cluster_id, project_id), keep=False)
+        return targets(cluster, upgrade_type, self.backend.images())
 
     # clusters
 
@@ -218,7 +222,7 @@ class Service:
     async def adopt(self, project_id: str, name: str, access: Access) -> Adopted:
         """Take care of a cluster that somebody else has created. The server connects there with this login."""
         note("cluster.adopt", project_id=project_id, subject=name)
-        adopted = await self._adoption.adopt(project_id, name, access)
+        adopted = await self.adoption.adopt(project_id, name, access)
         note("cluster.adopt", cluster_id=adopted.cluster.id)
         return adopted
 
@@ -240,7 +244,7 @@ class Service:
             )
         await require_idle(self.store.database, cluster)
         async with self._maker.owned(cluster.id) as lease:
-            await self._adoption.forget(cluster, lease, force=force)
+            await self.adoption.forget(cluster, lease, force=force)
 
     async def clusters(
         self, project_id: str | None = None, *, start: int = 1, limit: int | None = 1000
@@ -299,7 +303,7 @@ class Service:
 
         A rehearsal brings the image to the hosts, and removes it again.
         """
-        cluster = await self._adoption.refreshed(await self.cluster(request.cluster_id, project_id), keep=False)
+        cluster = await self.adoption.refreshed(await self.cluster(request.cluster_id, project_id), keep=False)
         image, intent = self.backend.target(cluster, request.image), upgrade_intent(cluster, request)
         if not intent.rehearse:
             with self.activities.recording(cluster.id):
@@ -315,7 +319,7 @@ class Service:
 
     async def runbook(self, request: UpgradeRequest) -> tuple[Action, ...]:
         """Return the upgrade as requests and commands for a person. Changes nothing, and raises as `upgrade`."""
-        cluster = await self._adoption.refreshed(await self.cluster(request.cluster_id), keep=False)
+        cluster = await self.adoption.refreshed(await self.cluster(request.cluster_id), keep=False)
         image = self.backend.target(cluster, request.image)
         report, rule_input = await look(self.backend, self.clock, cluster, image, upgrade_intent(cluster, request))
         plan = _required_plan(cluster, image, report, TaskKind.UPGRADING)
@@ -332,7 +336,7 @@ class Service:
         """Check the upgrade, then store it as a RUNNING task. Of two requests at once, one gets BusyError."""
         cluster = await self.cluster(request.cluster_id, project_id)
         note("upgrade", project_id=cluster.project_id, cluster_id=cluster.id)
-        cluster = await self._adoption.refreshed(cluster)
+        cluster = await self.adoption.refreshed(cluster)
         image = self.backend.target(cluster, request.image)
         if request.upgrade_type is not None:
             require_type(cluster, image, request.upgrade_type, self.backend.images())
@@ -383,8 +387,15 @@ class Service:
 
     async def _checked(self, cluster: Cluster, image: Image, intent: Intent) -> Task:
         """Return the new task. Raises RefusedError if a rule forbids it."""
-        report = await check_intent(self.backend, self.clock, cluster, image, intent)
+        report, rule_input = await look(self.backend, self.clock, cluster, image, intent)
         plan = _required_plan(cluster, image, report, intent.kind)
+        if intent.needs_batches and len(plan.batches) == len(plan.nodes) > 1:
+            raise UsageError(
+                f"batch_size is {intent.batch_size}, but no two nodes can stop together: {why_alone(rule_input)}",
+                field="batch_size",
+                value=intent.batch_size,
+                remedy="leave it out; `shardlift docs batches` says when nodes form a batch",
+            )
         plan = replace(plan, balancing_max_s=self.settings.rejoin_timeout_s)
         return self._new_task(cluster, intent, plan)
 

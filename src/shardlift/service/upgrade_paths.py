@@ -395,6 +395,7 @@ def upgrade_intent(cluster: Cluster, asked: UpgradeRequest | UpgradePath) -> Int
         backup_check=asked.backup_check,
         load_check=asked.load_check,
         batch_size=asked.batch_size if isinstance(asked, UpgradeRequest) else 1,
+        needs_batches=isinstance(asked, UpgradeRequest) and asked.needs_batches,
         policy=asked.policy,
         rehearse=asked.rehearse if isinstance(asked, UpgradeRequest) else None,
     )

@@ -14,6 +14,10 @@ from shardlift.planning.versions import hop_allowed
 from shardlift.printed import command
 
 
+class UnreachedError(UsageError):
+    """Shardlift cannot reach the hosts, and the request names nobody who works there."""
+
+
 def upgrade_type_of(cluster: Cluster, image: Image) -> str:
     """Return the type of an upgrade of the cluster to the image."""
     if cluster.engine is not image.engine:
@@ -74,7 +78,7 @@ def _releases(cluster: Cluster, images: Sequence[Image]) -> set[tuple[EngineKind
 def require_hands(cluster: Cluster, hosts: Hosts, policy: Policy, strategy: Strategy) -> None:
     """Raise UsageError unless the request says who works on the hosts, if Shardlift cannot."""
     if not isinstance(hosts, Driver) and not policy.operated:
-        raise UsageError(
+        raise UnreachedError(
             f"Shardlift cannot reach the hosts of {cluster.name}",
             field="cluster",
             value=cluster.name,

@@ -70,23 +70,39 @@ class SimulatedClusters:
     def create(self, cluster: Cluster, simulation: Simulation) -> None:
         """Create a cluster. Its data is on its disks, and no node runs yet. Raises UsageError."""
         specs, disk_bytes = layout(sum(not one.roles or "data" in one.roles for one in cluster.nodes), simulation)
-        path = None if self._folder is None else _path(self._folder, cluster.id)
-        if path is not None:
-            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         clock = ClusterClock(simulation.speed)
         clock.begin()
         try:
             world = build_world(cluster, clock, indices=specs, disk_bytes=disk_bytes)
             world.speed = simulation.speed
             _shut_down(world)
-            simulated = SimulatedCluster(cluster.id, cluster.project_id, clock, world)
-            if path is not None:
-                storage = _InFile(path, simulated)
-                world.storage = storage
-                storage.save()
+            self._keep(SimulatedCluster(cluster.id, cluster.project_id, clock, world))
         finally:
             clock.end()
-        self._loaded[cluster.id] = simulated
+
+    def _keep(self, cluster: SimulatedCluster) -> None:
+        if self._folder is not None:
+            self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            cluster.world.storage = storage = _InFile(_path(self._folder, cluster.cluster_id), cluster)
+            storage.save()
+        self._loaded[cluster.cluster_id] = cluster
+
+    def loaded(self) -> tuple[SimulatedCluster, ...]:
+        """Return the clusters that this process has used."""
+        return tuple(self._loaded.values())
+
+    def saved(self, cluster_id: str) -> str:
+        """Return the cluster as it is now, for `restore`."""
+        cluster = self.get(cluster_id)
+        cluster.world.advance()
+        return json.dumps(_document(cluster))
+
+    def restore(self, text: str) -> None:
+        """Replace a cluster by what `saved` has returned. Its time goes on from there."""
+        document = json.loads(text)
+        cluster = _empty(document)
+        _fill(cluster, document)
+        self._keep(cluster)
 
     def delete(self, cluster_id: str) -> None:
         """Delete a cluster and its files. Does nothing if it does not exist."""
@@ -148,10 +164,7 @@ class _InFile:
 
     def load(self) -> None:
         version = self._version()
-        document = _read(self._path)
-        saved.restore(self._cluster.world, document["world"])
-        self._cluster.clock.reach(self._cluster.world.now_s)  # another process may be ahead
-        self._cluster.faults = {one.id: one for one in _FAULTS.validate_python(document["faults"])}
+        _fill(self._cluster, _read(self._path))
         self._loaded_version = version
 
     def save(self) -> None:
@@ -177,16 +190,25 @@ class _InFile:
 
 
 def _load(path: Path) -> SimulatedCluster:
-    document = _read(path)
+    cluster = _empty(_read(path))
+    storage, clock = _InFile(path, cluster), cluster.clock
+    storage.load()
+    clock.reach(cluster.world.now_s + (time.time() - path.stat().st_mtime) * clock.speed)  # it ran without any process
+    cluster.world.storage = storage
+    return cluster
+
+
+def _empty(document: dict[str, Any]) -> SimulatedCluster:
     clock = ClusterClock(float(document["speed"]))
     world = World([], [], [], clock)
     world.speed = clock.speed
-    cluster = SimulatedCluster(document["cluster_id"], document["project_id"], clock, world)
-    storage = _InFile(path, cluster)
-    storage.load()
-    clock.reach(world.now_s + (time.time() - path.stat().st_mtime) * clock.speed)  # it ran without any process
-    world.storage = storage
-    return cluster
+    return SimulatedCluster(document["cluster_id"], document["project_id"], clock, world)
+
+
+def _fill(cluster: SimulatedCluster, document: dict[str, Any]) -> None:
+    saved.restore(cluster.world, document["world"])
+    cluster.clock.reach(cluster.world.now_s)  # another process may be ahead
+    cluster.faults = {one.id: one for one in _FAULTS.validate_python(document["faults"])}
 
 
 def _path(folder: Path, cluster_id: str) -> Path:

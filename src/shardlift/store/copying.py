@@ -17,12 +17,15 @@ from shardlift.hosts.kinds import OWNED
 from shardlift.model import TaskStatus, UpgradePathStatus, Wait, WaitKind
 from shardlift.store import schema
 from shardlift.store.codec import wait_to_text
-from shardlift.store.database import StoreError
+from shardlift.store.database import Database, StoreError
 from shardlift.store.tables import audit_chain, cluster, metadata, route, route_hop, session, task
 
 _BATCH = 500
 # Both kinds of database then sort texts by their bytes.
 _BYTES = {"sqlite": "BINARY", "postgresql": "C"}
+_NOT_AUDIT = [table for table in metadata.sorted_tables if not table.name.startswith("audit")]
+
+Rows = dict[Table, list[dict[str, Any]]]
 
 
 def copy_rows(source: Connection, target: Connection) -> int:
@@ -38,6 +41,21 @@ def copy_rows(source: Connection, target: Connection) -> int:
         for rows in source.execute(_all(source, table)).partitions(_BATCH):
             target.execute(insert(table), [row._asdict() for row in rows])
     return sum(_compare(source, target, table) for table in tables)
+
+
+async def rows_now(database: Database) -> Rows:
+    """Return all rows besides the audit log, for `put_back`."""
+    async with database.read() as connection:
+        return {table: [row._asdict() for row in await connection.execute(select(table))] for table in _NOT_AUDIT}
+
+
+async def put_back(database: Database, rows: Rows) -> None:
+    """Replace all rows besides the audit log by these."""
+    async with database.write() as connection:
+        for table in reversed(_NOT_AUDIT):
+            await connection.execute(delete(table))
+        for table in filter(rows.get, _NOT_AUDIT):
+            await connection.execute(insert(table), rows[table])
 
 
 def count_rows(connection: Connection) -> int:

@@ -9,6 +9,7 @@ from shardlift.hosts.scripts import script_of
 from shardlift.model import Health, SubStep
 from shardlift.printed import named
 from shardlift.program import said
+from shardlift.readable import counted
 from shardlift.releases.built_in import is_built_in
 
 
@@ -22,8 +23,9 @@ class ByDriver:
         if host is not None and host.address != ctx.node.address:  # bring what people have edited since the task began
             await ctx.machines.move_in(ctx.node, host, key=ctx.task_id, zone=ctx.plan.to_zone, rehearse=False)
         plugins = [f"{plugin.name} {plugin.version}" for plugin in backup.plugins]
+        content = f"{counted(len(backup.files), 'file')} and {counted(len(plugins), 'plugin name')}"
         return Outcome(
-            f"The backup has {len(backup.files)} files and {len(plugins)} plugin names, sha256 {backup.digest[:12]}.",
+            f"The backup has {content}, sha256 {backup.digest[:12]}.",
             {"digest": backup.digest, "plugins": plugins},
         )
 

@@ -11,7 +11,7 @@ from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, wa
 from shardlift.planning.rules.unassigned import left_behind
 from shardlift.planning.safety import MASTERS_MIN, MINIMUM_MASTERS, electorate, lacks_voting, last_copies, shard_names
 from shardlift.planning.votes import expected_electorate, moved_masters, temporary_master_problem
-from shardlift.readable import some
+from shardlift.readable import counted, some
 
 # The CSS contract: fewer data nodes than this cannot be upgraded through it (CSS.0074), because it empties each node.
 _DATA_NODES_MIN = 3
@@ -105,7 +105,7 @@ def data_nodes_minimum(rule_input: RuleInput) -> Iterator[Finding]:
         yield blocks(
             reason=f"a rolling upgrade needs at least {least} data nodes",
             evidence=f"{len(names)} known: {some(names) or 'none'}",
-            remedy=f"add {least - len(names)} data nodes first"
+            remedy=f"add {counted(least - len(names), 'data node')} first"
             + (", or use --strategy in_place" if len(names) == _DATA_NODES_MIN - 1 else ""),
         )
 

@@ -11,19 +11,7 @@ from typing import Annotated, Any, Literal, Self
 from pydantic import AliasGenerator, AliasPath, BaseModel, BeforeValidator, ConfigDict, Field
 from pydantic.alias_generators import to_camel
 
-from shardlift.model import (
-    Cluster,
-    ClusterStatus,
-    Image,
-    Node,
-    NodePlan,
-    StepRow,
-    StepStatus,
-    SubStep,
-    Task,
-    TaskKind,
-    TaskStatus,
-)
+from shardlift.model import Image, NodePlan, StepRow, StepStatus, SubStep, Task, TaskKind, TaskStatus, Wait
 
 _EVIDENCE_MAX_CHARS = 1500
 _TAIL_LINES = 5
@@ -85,19 +73,20 @@ class NodeStep(CssDocument):
     end_time: Time = Field(validation_alias="end", description="UTC; empty before it ends")
 
     @classmethod
-    def of(cls, task: Task, row: StepRow) -> Self:
-        """Return the sub-step. Some clients show only the steps, so the text of a failed one contains the reason."""
-        desc, evidence = row.desc, ""
-        if row.status is StepStatus.WAITING:
+    def of(cls, task: Task, row: StepRow, waits: Wait | None) -> Self:
+        """Return the sub-step. Some clients show only the steps, so its text has the reason of a wait or a failure."""
+        if row.status in {StepStatus.WAITING, StepStatus.RUNNING}:
+            waits = row.waits or waits
+            desc = SubStep(row.order).desc + (f" It waits for {waits}." if waits else "")
             # It may wait for a retry. Text and begin of its first attempt do not count for the next one.
-            return cls.model_validate(replace(row, desc=SubStep(row.order).desc, begin=None, end=None))
-        if row.status is StepStatus.RUNNING:
-            desc = SubStep(row.order).desc + (f" It waits for {row.waits}." if row.waits else "")
-        elif row.status is StepStatus.FAILED:
-            evidence = evidence_text(row.evidence, desc)
-            if not evidence and task.fail_message and task.fail_message not in desc:
-                evidence = task.fail_message
-        return cls.model_validate(replace(row, desc=f"{desc.rstrip('.')}. {evidence}" if evidence else desc))
+            begin = row.begin if row.status is StepStatus.RUNNING else None
+            return cls.model_validate(replace(row, desc=desc, begin=begin, end=None))
+        if row.status is StepStatus.SUCCESS:
+            return cls.model_validate(row)
+        evidence = evidence_text(row.evidence, row.desc)
+        if not evidence and "error" not in row.evidence and task.fail_message and task.fail_message not in row.desc:
+            evidence = task.fail_message
+        return cls.model_validate(replace(row, desc=f"{row.desc.rstrip('.')}. {evidence}" if evidence else row.desc))
 
 
 def _sometimes_missing(schema: dict[str, Any]) -> None:
@@ -121,8 +110,8 @@ class UpgradeDetailInfo(CssDocument):
         validation_alias="total", description="Names of the nodes to be upgraded, joined by commas, in plan order"
     )
     completed_nodes: Names = Field(validation_alias="completed", description="Names of the nodes that are upgraded")
-    current_node_name: Names = Field(
-        validation_alias="current", description="Names of the nodes that are being upgraded, or where it failed"
+    current_node_name: str = Field(
+        default="", description="Names of the nodes that are being upgraded, at which it waits, or where it failed"
     )
     execute_times: Text = Field(description="How often it was run: 1, and one more for each retry")
     migrate_param: str | None = Field(default=None, description="JSON in a string; only for a change of zones")
@@ -146,13 +135,31 @@ class UpgradeDetailInfo(CssDocument):
         if change is not None:
             asked = {"instType": change.inst_type, "migrateType": change.migrate_type}
             made.migrate_param = _json({**asked, "sourceAz": change.source, "targetAz": change.target})
-            # The zones of these nodes after the change.
-            made.final_az_info_map = _json({zone: ",".join(names) for zone, names in change.final})
-        made.current_node_detail = [NodeStep.of(task, row) for row in steps_shown(task)]
-        if task.current:
-            batches = [[node.name for node in batch] for batch in task.plan.batches]
-            made.current_batch_nodes = ",".join(next((names for names in batches if task.shown_node in names), ()))
+            # The zones of these nodes after the change. Those that move are in the order of `totalNodes`.
+            places = {name: at for at, name in enumerate(task.total)}
+            final = {zone: sorted(names, key=lambda name: places.get(name, -1)) for zone, names in change.final}
+            made.final_az_info_map = _json({zone: ",".join(names) for zone, names in final.items()})
+        made._show_node(task)  # noqa: SLF001  (of the same class)
         return made
+
+    def _show_node(self, task: Task) -> None:
+        """Fill in the node at which the task is. A running task is always at one, also while it waits.
+
+        Between two nodes, that is the one before: its last sub-step ends when "another node starts to be replaced".
+        """
+        node, current, rows = task.shown_node, task.current, steps_shown(task, task.shown_node)
+        between = task.status is TaskStatus.RUNNING and not current
+        if between and task.completed and not any(row.attempts for row in rows if node not in task.completed):
+            node = max(reversed(task.completed), key=lambda name: task.steps_of(name)[-1].revision)
+            *rows_before, last = steps_shown(task, node)
+            current, rows = (node,), (*rows_before, replace(last, status=StepStatus.RUNNING, progress={}))
+            self.completed_nodes = ",".join(name for name in task.completed if name != node)
+        batch = next((batch for batch in task.plan.batches if any(one.name == node for one in batch)), ())
+        names = tuple(one.name for one in batch)
+        current = current or (names if between else ())
+        self.current_node_name, self.current_batch_nodes = ",".join(current), ",".join(names if current else ())
+        next_up = next((row for row in rows if row.status is not StepStatus.SUCCESS), None)
+        self.current_node_detail = [NodeStep.of(task, row, task.waits if row is next_up else None) for row in rows]
 
 
 class UpgradeDetailPage(CssDocument):
@@ -162,95 +169,12 @@ class UpgradeDetailPage(CssDocument):
     detail_list: list[UpgradeDetailInfo] = Field(description="The tasks of this page")
 
 
-class Datastore(CssDocument):
-    """What a cluster runs."""
-
-    type: str = Field(description="Engine: elasticsearch or opensearch")
-    version: str = Field(description="Engine version", examples=["2.19.4"])
-    sub_version: str = Field(description="Display name of the image", examples=["2.19.4_1.0.0_1105"])
-
-
-class Volume(CssDocument):
-    """The disk of a node."""
-
-    type: str = Field(default="LOCAL", description="LOCAL")
-    size: int = Field(description="Size of the file system that holds the node's data, GiB; 0 when unknown")
-
-
-class Instance(CssDocument):
-    """One node."""
-
-    id: str = Field(description="Node id; stays through an upgrade")
-    name: str = Field(description="Node name; stays through an upgrade", examples=["css-test-ess-esn-1-1"])
-    type: str = Field(description="ess, ess-cold, ess-client or ess-master")
-    status: str = Field(description="200 available, 100 being created, 303 unavailable")
-    az_code: str = Field(description="Zone")
-    ip: str = Field(description="Address; stays through an upgrade")
-    spec_code: str = Field(description="What the node is made like")
-    volume: Volume = Field(description="Its disk")
-
-
-class FailedReason(CssDocument):
-    """Why a cluster is not available."""
-
-    error_code: str = Field(default="CSS.0005", description="CSS.xxxx")
-    error_msg: str = Field(description="What went wrong")
-
-
-class ClusterDetail(CssDocument):
-    """A cluster. It is idle when `actions` is empty and `actionProgress` is `{}`."""
-
-    id: str = Field(description="Cluster ID")
-    name: str = Field(description="Cluster name")
-    status: str = Field(description="200 available, 100 being created, 303 unavailable")
-    actions: list[str] = Field(description="Running operations: UPGRADING, AZ_MIGRATION, REPLACING or REBOOTING")
-    action_progress: dict[str, str] = Field(description="Progress in percent", examples=[{"UPGRADING": "33%"}])
-    failed_reason: FailedReason | None = Field(description="Why it is not available, else null")
-    datastore: Datastore = Field(description="Engine, version and image")
-    instances: list[Instance] = Field(description="The nodes")
-    endpoint: str = Field(description="host:port of each node's REST API, joined by commas")
-    created: str = Field(description="When it was created, UTC")
-    updated: str = Field(description="When it last changed, UTC")
-    https_enable: bool = Field(default=False, description="Whether its REST API speaks HTTPS")
-    authority_enable: bool = Field(default=False, description="Whether its REST API asks for a user")
-    disk_encrypted: bool = Field(default=False, description="Whether its disks are encrypted")
-    backup_available: bool = Field(description="Whether the snapshot function is on")
-
-    @classmethod
-    def of(cls, cluster: Cluster, image: Image | None, task: Task | None, *, volume_gib: int) -> Self:
-        """Return the cluster. `task` is its newest one. `volume_gib` is the disk of a local node's data."""
-        failed, busy = cluster.failed_reason, cluster.busy_with
-        subversion = image.display_name if image else ""
-        return cls(
-            id=cluster.id,
-            name=cluster.name,
-            status=cluster.status,
-            actions=[busy] if busy else [],
-            action_progress={busy: f"{_percent(task)}%"} if busy else {},  # clients compare it with `{}`
-            failed_reason=FailedReason(error_msg=failed) if failed else None,
-            datastore=Datastore(type=cluster.engine, version=str(cluster.version), sub_version=subversion),
-            instances=[_instance(cluster, node, task, volume_gib) for node in cluster.nodes],
-            endpoint=",".join(f"{node.address}:{node.http_port}" for node in cluster.nodes),
-            created=css_time(cluster.created_at),
-            updated=css_time(cluster.updated_at),
-            backup_available=cluster.snapshots.enabled,
-        )
-
-
-class ClusterList(CssDocument):
-    """The caller's clusters."""
-
-    total_size: int = Field(description="How many there are in all")
-    clusters: list[ClusterDetail] = Field(description="Those of this page")
-
-
 def _json(value: Mapping[str, str]) -> str:
     return json.dumps(value, separators=(",", ":"))
 
 
-def steps_shown(task: Task) -> tuple[StepRow, ...]:
+def steps_shown(task: Task, node: str | None) -> tuple[StepRow, ...]:
     """Return the 13 sub-steps of one node, in order. A sub-step without a journal row is WAITING."""
-    node = task.shown_node
     if node is None:
         return ()
     rows = {row.order: row for row in task.steps_of(node)}
@@ -282,42 +206,3 @@ def _flat(value: object) -> str:
         return " | ".join(_flat(item) for item in list(value)[-_TAIL_LINES:])
     lines = str(value).strip().splitlines()
     return " | ".join(line.strip() for line in lines[-_TAIL_LINES:])
-
-
-def _instance(cluster: Cluster, node: Node, task: Task | None, volume_gib: int) -> Instance:
-    return Instance(
-        id=node.id,
-        name=node.name,
-        type=node.instance_type,
-        status=_instance_status(cluster, node, task),
-        az_code=node.zone,
-        ip=node.address,
-        spec_code=f"{node.instance_type}.heap-{cluster.heap_mib}m",
-        volume=Volume(size=volume_gib),
-    )
-
-
-def _instance_status(cluster: Cluster, node: Node, task: Task | None) -> ClusterStatus:
-    """A node is unavailable between its shutdown and its rejoin.
-
-    After a failed task, all nodes count as available, even one that is down: Terraform waits for all of them before it
-    can send the upgrade that repairs it.
-    """
-    if cluster.status is ClusterStatus.AVAILABLE and not cluster.busy_with:
-        return ClusterStatus.AVAILABLE
-    if cluster.status is ClusterStatus.CREATING:
-        return ClusterStatus.CREATING
-    if task is None:
-        return cluster.status
-    rows = {row.order: row for row in task.steps_of(node.name)}
-    stopping, rejoin = rows.get(SubStep.NODE_SHUTDOWN), rows.get(SubStep.CLUSTER_REJOIN)
-    away = stopping is not None and stopping.status is not StepStatus.WAITING
-    back = rejoin is not None and rejoin.status is StepStatus.SUCCESS
-    return ClusterStatus.UNAVAILABLE if away and not back else ClusterStatus.AVAILABLE
-
-
-def _percent(task: Task | None) -> int:
-    if task is None or not task.total:
-        return 0
-    done = sum(row.status is StepStatus.SUCCESS for row in task.steps)
-    return 100 * done // (len(SubStep) * len(task.total))

@@ -16,10 +16,10 @@ _log = structlog.get_logger(__name__)
 
 
 def agency_of(request: Request, agency: str | None) -> str:
-    """Return the agency of the request, or an empty text for none. Raises ApiError if the app is strict."""
+    """Return the agency of the request, or an empty text for none. Raises ApiError in the emulator."""
     if agency is not None:
         return agency
-    if request.app.state.strict:
+    if request.app.state.emulation is not None:
         raise ApiError(BAD_AGENCY, "agency is required.")
     _old(request, "the request has no agency, which CSS requires", "send any well-formed name as `agency`")
     return ""
@@ -28,7 +28,7 @@ def agency_of(request: Request, agency: str | None) -> str:
 def type_of(request: Request, upgrade_type: str, cluster: Cluster, image: Image) -> str:
     """Return the type of the upgrade. `same` once included newer versions of the same major."""
     earlier = upgrade_type == "same" and cluster.version.major == image.version.major
-    if request.app.state.strict or not earlier or upgrade_type_of(cluster, image) != "cross":
+    if request.app.state.emulation is not None or not earlier or upgrade_type_of(cluster, image) != "cross":
         return upgrade_type
     _old(request, f"`same` does not mean an upgrade from {cluster.version} to {image.version}", "send `cross`")
     return "cross"

@@ -12,7 +12,7 @@ from shardlift.errors import BusyError, DriverError, NotFoundError, UsageError
 from shardlift.model import InstanceType, TaskKind, TaskStatus
 from shardlift.server.auth.callers import CssCluster, Located
 from shardlift.server.bodies import css_parsed
-from shardlift.server.css import schemas
+from shardlift.server.css import schemas, strict
 from shardlift.server.css.earlier import agency_of
 from shardlift.server.docs import body_of
 from shardlift.server.errors import (
@@ -57,6 +57,8 @@ async def update_az(
         agency=agency,
         backup_check=asked.indices_backup_check,
     )
+    if strict.is_strict(http):
+        strict.check_zones(found.cluster, request)
     await found.service.agencies.permit(found.project_id, agency, TaskKind.AZ_MIGRATION)
     try:
         await found.service.move(request, found.project_id)
@@ -76,6 +78,7 @@ async def update_az(
     response_class=Response,
 )
 async def replace_node(
+    http: Request,
     found: CssCluster,
     instance_id: Annotated[str, Path(description="ID of the node, as the cluster's details show it")],
     migrate_data: Annotated[
@@ -90,6 +93,8 @@ async def replace_node(
     node = next((one for one in found.cluster.nodes if one.id == instance_id.lower()), None)
     if node is None:
         raise ApiError(NO_NODE)
+    if strict.is_strict(http):
+        strict.check_replacement(found.cluster, node)
     await found.service.agencies.permit(found.project_id, agency or "", TaskKind.REPLACING)
     request = ReplaceRequest(found.cluster.id, node.id, migrate_data=migrate_data == "true", agency=agency or "")
     try:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from shardlift.cache import Cache
 from shardlift.errors import NotFoundError
-from shardlift.model import Image, TaskKind
+from shardlift.model import Image, TaskKind, TaskStatus
 from shardlift.releases.plain import plain_release
 from shardlift.server.css.documents import UpgradeDetailInfo
 
@@ -40,10 +40,14 @@ class DetailPages:
         total, revisions = found
         shown = {task_id: self._cached.get((task_id, revision)) for task_id, revision in revisions.items()}
         missing = [task_id for task_id, json in shown.items() if json is None]
-        for task in await self._service.store.known_tasks(missing):
+        for stored in await self._service.store.known_tasks(missing):
+            # Its place in the queue changes with other tasks.
+            may_queue = stored.status is TaskStatus.RUNNING and stored.at_rest and not stored.paused
+            task = await self._service.task(stored.id) if may_queue else stored
             detail = UpgradeDetailInfo.of(task, image_of(self._service, task.image_id))
             shown[task.id] = json = detail.model_dump_json(by_alias=True, exclude_none=True).encode()
-            self._cached.put((task.id, task.revision), json, len(json))
+            if not may_queue:
+                self._cached.put((task.id, task.revision), json, len(json))
         return b'{"totalSize":%d,"detailList":[%b]}' % (total, b",".join(filter(None, shown.values())))
 
 

@@ -1,14 +1,21 @@
-"""Request bodies of the CSS API, and its error body."""
+"""Parameters and request bodies of the CSS API, and its error body."""
 
 from __future__ import annotations
 
 import re
 from typing import Annotated, Literal
 
+from fastapi import Query
 from pydantic import AliasChoices, BaseModel, BeforeValidator, Field
+
+from shardlift.server.names import Counted, Place, Whole
 
 _AGENCY = re.compile(r"[A-Za-z0-9_-]{1,64}")
 IMAGE_REF = r"^[A-Za-z0-9._:-]{1,128}$"
+
+Start = Annotated[Place | None, Whole, Query(description="1-based index of the first item; 1 by default")]
+Offset = Annotated[Place | None, Whole, Query(description="Another name of `start`")]
+Limit = Annotated[Counted, Whole, Query(description="Items per page")]
 
 
 class ErrorBody(BaseModel):
@@ -63,7 +70,11 @@ class UpgradeCoreBody(BaseModel):
         description="Refuse while the nodes are under load. Older clients call it `check_load`.",
     )
     batch_size: int = Field(
-        default=1, ge=1, le=1000, strict=True, description="How many nodes are upgraded at the same time"
+        default=1,
+        ge=1,
+        le=1000,
+        strict=True,
+        description="Up to how many nodes are upgraded at the same time. With more than one, nodes keep their data",
     )
 
 

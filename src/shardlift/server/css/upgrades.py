@@ -4,21 +4,20 @@
 
 from __future__ import annotations
 
-import shutil
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import Annotated, Literal
 
 from fastapi import APIRouter, Depends, Path, Query, Request, Response
 from pydantic import Field
 
 from shardlift.errors import NotFoundError, RefusedError
-from shardlift.model import Cluster, ClusterStatus, Strategy, Task, TaskKind
+from shardlift.model import Cluster, Strategy, Task, TaskKind
 from shardlift.server.auth.callers import Caller, CssCluster, Located, css_caller
 from shardlift.server.bodies import css_parsed
-from shardlift.server.css import schemas
-from shardlift.server.css.documents import ClusterDetail, ClusterList, ImageInfo, ImageList, UpgradeDetailPage
+from shardlift.server.css import schemas, strict
+from shardlift.server.css.documents import ImageInfo, ImageList, UpgradeDetailPage
 from shardlift.server.css.earlier import agency_of, type_of
 from shardlift.server.css.pages import DetailPages, image_of
+from shardlift.server.css.schemas import Limit, Offset, Start
 from shardlift.server.docs import body_of
 from shardlift.server.errors import (
     BAD_NODE_TYPE,
@@ -33,35 +32,9 @@ from shardlift.server.errors import (
 from shardlift.server.names import UPGRADE_TYPES, Counted, Whole, is_name, is_uuid
 from shardlift.service.requests import UpgradeRequest
 
-if TYPE_CHECKING:
-    from shardlift.service.service import Service
-
 router = APIRouter(prefix="/v1.0/{project_id}", tags=["CSS"])
 
 _PAGE_MAX = 1000
-
-Start = Annotated[Counted | None, Whole, Query(description="1-based index of the first item; 1 by default")]
-Offset = Annotated[Counted | None, Whole, Query(description="Another name of `start`")]
-Limit = Annotated[Counted, Whole, Query(description="Items per page")]
-
-
-@router.get("/clusters", summary="ListClusters: the project's clusters")
-async def list_clusters(
-    caller: Annotated[Caller, Depends(css_caller)],
-    start: Start = None,
-    offset: Offset = None,
-    limit: Limit = 10,
-) -> ClusterList:
-    """Clusters of the project in the path, a page of them."""
-    page = await caller.service.clusters(caller.project_id, start=start or offset or 1, limit=limit)
-    clusters = await _details(caller.service, page.items)
-    return ClusterList(total_size=page.total, clusters=clusters)
-
-
-@router.get("/clusters/{cluster_id}", summary="ShowCluster: one cluster")
-async def show_cluster(found: CssCluster) -> ClusterDetail:
-    """A cluster with its nodes. It is idle when `actions` is empty and `actionProgress` is `{}`."""
-    return (await _details(found.service, (found.cluster,)))[0]
 
 
 @router.get(
@@ -85,6 +58,8 @@ async def upgrade_detail(
     """The cluster's tasks, newest first, each with the 13 sub-steps of the node being upgraded."""
     if not is_uuid(cluster_id):
         raise ApiError(NOT_FOUND)
+    if strict.is_strict(request):
+        strict.check_kind(TaskKind(action_mode))
     pages: DetailPages = request.app.state.detail_pages
     try:
         # It finds the cluster itself. `css_cluster` would read all of it from the database, for each poll.
@@ -101,6 +76,7 @@ async def upgrade_detail(
     summary="ListImages: images that the cluster can be upgraded to",
 )
 async def list_images(
+    request: Request,
     found: CssCluster,
     upgrade_type: Annotated[str, Path(description="same, cross or cross-engine (also crossEngine)")],
     offset: Annotated[Annotated[int, Field(ge=0)], Whole, Query(description="0-based index of the first image")] = 0,
@@ -109,6 +85,8 @@ async def list_images(
     """Target images, the most recommended first. All on one page by default: Terraform looks at no other."""
     if upgrade_type not in UPGRADE_TYPES:
         raise ApiError(BAD_PARAMETER, f"upgrade_type: must be one of {', '.join(UPGRADE_TYPES)}.")
+    if upgrade_type == "same" and request.app.state.emulation is not None:
+        await request.app.state.emulation.offer_patch(found.cluster)
     images = await found.service.targets(found.cluster.id, UPGRADE_TYPES[upgrade_type], found.project_id)
     listed = [ImageInfo.model_validate(image) for image in images[offset : offset + limit]]
     return ImageList(image_info_list=listed, total_size=len(images))
@@ -135,16 +113,21 @@ async def upgrade_core(
         raise ApiError(BAD_PARAMETER, f"target_image_id: {error.message.rstrip('.')}.") from None
     agency = agency_of(request, asked.agency)
     await found.service.agencies.permit(found.project_id, agency, TaskKind.UPGRADING)
+    load_check = asked.cluster_load_check
+    if strict.is_strict(request):
+        strict.check_upgrade(found.cluster)
+        load_check = load_check or "cluster_load_check" not in asked.model_fields_set
     await found.service.upgrade(
         UpgradeRequest(
             cluster_id=found.cluster.id,
             image=image.id,
-            strategy=_css_strategy(found.cluster),
+            strategy=_css_strategy(found.cluster, asked.batch_size),
             agency=agency,
             upgrade_type=type_of(request, UPGRADE_TYPES[asked.upgrade_type], found.cluster, image),
             backup_check=asked.indices_backup_check,
-            load_check=asked.cluster_load_check,
+            load_check=load_check,
             batch_size=asked.batch_size,
+            needs_batches=asked.batch_size > 1,
         ),
         found.project_id,
     )
@@ -157,6 +140,7 @@ async def upgrade_core(
     openapi_extra=body_of(schemas.RetryBody),
 )
 async def retry_upgrade_task(
+    request: Request,
     found: CssCluster,
     action_id: Annotated[str, Path(description="Task ID, as the upgrade details show it")],
     retry_mode: Annotated[
@@ -165,8 +149,13 @@ async def retry_upgrade_task(
 ) -> None:
     """The task continues at the first sub-step that has not succeeded. You can safely send this request twice."""
     task = await _task(found, action_id)
+    aborts = "abort" in (retry_mode, css_parsed(schemas.RetryBody, found.body, required=False).retry_mode)
+    if strict.is_strict(request):
+        strict.check_retry(task)
+        if aborts:
+            strict.check_abort(task, found.cluster, image_of(found.service, task.image_id))
     try:
-        if "abort" in (retry_mode, css_parsed(schemas.RetryBody, found.body, required=False).retry_mode):
+        if aborts:
             await found.service.abort(task.id, found.project_id)
         else:
             await found.service.agencies.permit(found.project_id, task.agency, task.kind)
@@ -175,9 +164,14 @@ async def retry_upgrade_task(
         raise ApiError(NOT_RETRYABLE, css_error(error).detail) from None
 
 
-def _css_strategy(cluster: Cluster) -> Strategy | None:
-    """Return `drain`, which clients of CSS expect, unless the cluster has a strategy of its own."""
-    return Strategy.DRAIN if cluster.strategy is Strategy.AUTO else None
+def _css_strategy(cluster: Cluster, batch_size: int) -> Strategy:
+    """Return `drain`, which clients of CSS expect, unless the cluster has a strategy of its own.
+
+    Nodes stop together only if they keep their data.
+    """
+    if batch_size > 1:
+        return cluster.strategy if cluster.strategy.keeps_data else Strategy.AUTO
+    return Strategy.DRAIN if cluster.strategy is Strategy.AUTO else cluster.strategy
 
 
 async def _task(found: Located, action_id: str) -> Task:
@@ -190,25 +184,3 @@ async def _task(found: Located, action_id: str) -> Task:
     if task.cluster_id != found.cluster.id:
         raise ApiError(NO_TASK)
     return task
-
-
-async def _details(service: Service, clusters: Sequence[Cluster]) -> list[ClusterDetail]:
-    """Return clusters as CSS shows them.
-
-    We read the tasks after the clusters, so a busy cluster always has one. Idle, available clusters need no task.
-    """
-    busy = [one for one in clusters if one.status is not ClusterStatus.AVAILABLE or one.busy_with is not None]
-    newest = await service.store.newest_tasks([one.id for one in busy])
-    volume_gib = _volume_gib(service)
-    return [
-        ClusterDetail.of(one, image_of(service, one.image_id), newest.get(one.id), volume_gib=volume_gib)
-        for one in clusters
-    ]
-
-
-def _volume_gib(service: Service) -> int:
-    """Return the size of the file system of SHARDLIFT_HOME, which has the data of local nodes, or 0 if unknown."""
-    try:
-        return shutil.disk_usage(service.settings.home).total >> 30
-    except OSError:
-        return 0

@@ -1,0 +1,34 @@
+"""The names of the CSS calls, as faults and the journal of requests have them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from fastapi.routing import APIRoute
+from starlette.routing import Match
+from starlette.types import Scope
+
+from shardlift.errors import UsageError
+from shardlift.server.app import CSS_ROUTERS
+
+
+def _name(route: APIRoute) -> str:
+    """All versions of a restart have the same name."""
+    if route.name.startswith("rolling_"):
+        return "rolling_restart"
+    return "restart_cluster" if route.name.startswith("restart_") else route.name
+
+
+_ROUTES = tuple((_name(one), one) for router in CSS_ROUTERS for one in router.routes if isinstance(one, APIRoute))
+CALLS = tuple(sorted({name for name, _ in _ROUTES}))
+
+
+def call_of(scope: Scope) -> str | None:
+    """Return the name of the call, None if Shardlift has no such call."""
+    return next((name for name, route in _ROUTES if route.matches(scope)[0] is Match.FULL), None)
+
+
+def check_call(call: str | None, known: Sequence[str] = CALLS) -> None:
+    """Raise UsageError for a name that no call has."""
+    if call is not None and call not in known:
+        raise UsageError(f"no call {call!r}", field="call", value=call, remedy=f"use one of {', '.join(known)}")

@@ -1,0 +1,63 @@
+"""Routes that only the emulator has: its journal of requests, and the reset."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, cast
+
+from fastapi import APIRouter, Query, Request
+from pydantic import BaseModel, Field
+
+from shardlift.emulator.calls import CALLS, check_call
+from shardlift.emulator.identity import CALL
+from shardlift.emulator.journal import RequestDocument
+from shardlift.server.auth.callers import Rights
+from shardlift.server.errors import NOT_PERMITTED, ApiError
+from shardlift.server.native.access import SignedIn
+
+if TYPE_CHECKING:
+    from shardlift.emulator.server import Emulation
+
+router = APIRouter(prefix="/api/v1/emulator", tags=["native"])
+
+
+class RequestList(BaseModel):
+    """Requests to the CSS API since the start or the last reset, oldest first."""
+
+    total: int = Field(description="How many are in this list")
+    dropped: int = Field(description="How many older ones the journal has forgotten; it keeps 10,000")
+    requests: list[RequestDocument] = Field(description="The requests")
+
+
+async def _emulation(request: Request, caller: SignedIn) -> Emulation:
+    """Return the emulation if the caller is of its own project, or has more rights."""
+    found = cast("Emulation", request.app.state.emulation)
+    if found.account is None or (caller.rights is Rights.PROJECT and caller.project_id != found.account.project_id):
+        raise ApiError(NOT_PERMITTED)
+    return found
+
+
+@router.get("/requests", summary="The journal of requests")
+async def list_requests(
+    request: Request,
+    caller: SignedIn,
+    call: Annotated[str | None, Query(description="Only this operation, such as `upgrade_core`")] = None,
+) -> RequestList:
+    """With their bodies, and the statuses of their answers."""
+    journal = (await _emulation(request, caller)).journal
+    check_call(call, (*CALLS, CALL))
+    found = [one for one in journal.requests if call in {None, one.call}]
+    return RequestList(total=len(found), dropped=journal.dropped, requests=found)
+
+
+@router.delete("/requests", summary="Empties the journal of requests")
+async def clear_requests(request: Request, caller: SignedIn) -> dict[str, str]:
+    """Clusters, tasks and faults stay."""
+    (await _emulation(request, caller)).journal.clear()
+    return {}
+
+
+@router.post("/reset", summary="Returns to the start")
+async def reset(request: Request, caller: SignedIn) -> dict[str, str]:
+    """Clusters, tasks, faults, images, keys and the journal are as at the start. URL, ids and secrets stay."""
+    await (await _emulation(request, caller)).reset()
+    return {}

@@ -1,0 +1,73 @@
+"""Tokens for a user and a password, as the identity service (IAM, Keystone v3) gives them to clients of CSS."""
+
+from __future__ import annotations
+
+import secrets
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from typing import Annotated, Any
+
+from fastapi import APIRouter, Request
+from fastapi.responses import JSONResponse
+from pydantic import AliasPath, BaseModel, Field
+
+from shardlift.server.auth.callers import read_body
+from shardlift.server.bodies import css_parsed
+from shardlift.server.errors import UNAUTHENTICATED, ApiError
+
+TOKENS, CALL = "/v3/auth/tokens", "create_token"
+_VALID = timedelta(hours=24)
+_USER = ("auth", "identity", "password", "user")
+
+router = APIRouter(include_in_schema=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Account:
+    """The one user of an emulator. Each domain and each name of a project is right."""
+
+    user: str
+    password: str
+    project_id: str
+    token: str
+
+
+class _SignIn(BaseModel):
+    user: Annotated[str, Field(validation_alias=AliasPath(*_USER, "name"))]
+    password: Annotated[str, Field(validation_alias=AliasPath(*_USER, "password"))]
+    domain: Annotated[str, Field(validation_alias=AliasPath(*_USER, "domain", "name"))] = "emulated"
+    project: Annotated[str, Field(validation_alias=AliasPath("auth", "scope", "project", "name"))] = "emulated"
+
+
+@router.get("/v3")
+async def version(request: Request) -> dict[str, Any]:
+    """Clients of OpenStack ask this first."""
+    return {"version": {"id": "v3.6", "status": "stable", "links": [{"rel": "self", "href": f"{request.base_url}v3"}]}}
+
+
+@router.post(TOKENS)
+async def create_token(request: Request) -> JSONResponse:
+    asked = css_parsed(_SignIn, await read_body(request))
+    account: Account | None = request.app.state.emulation.account
+    given = f"{asked.user}\n{asked.password}".encode(errors="replace")
+    if account is None or not secrets.compare_digest(given, f"{account.user}\n{account.password}".encode()):
+        wrong = "The user or the password is wrong."
+        raise ApiError(UNAUTHENTICATED, wrong, {"error": {"code": 401, "title": "Unauthorized", "message": wrong}})
+    now, domain = datetime.now(UTC), {"id": account.project_id, "name": asked.domain}
+    region = asked.project.partition("_")[0]  # a project has the name of its region, or begins with it
+    places = {"identity": "v3", "css": f"v1.0/{account.project_id}"}
+    token = {
+        "methods": ["password"],
+        "issued_at": f"{now:%Y-%m-%dT%H:%M:%S.%fZ}",
+        "expires_at": f"{now + _VALID:%Y-%m-%dT%H:%M:%S.%fZ}",
+        "user": {"id": account.project_id, "name": account.user, "domain": domain},
+        "project": {"id": account.project_id, "name": asked.project, "domain": domain},
+        "roles": [],
+        "catalog": [_service(kind, region, f"{request.base_url}{path}") for kind, path in places.items()],
+    }
+    return JSONResponse({"token": token}, 201, {"X-Subject-Token": account.token})
+
+
+def _service(kind: str, region: str, url: str) -> dict[str, object]:
+    endpoint = {"id": kind, "interface": "public", "region": region, "region_id": region, "url": url}
+    return {"id": kind, "name": kind, "type": kind, "endpoints": [endpoint]}

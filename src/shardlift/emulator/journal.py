@@ -1,0 +1,100 @@
+"""The journal of requests: what clients have sent to the CSS API, for tests to assert on."""
+
+from __future__ import annotations
+
+import json
+from collections import deque
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import Any
+
+from fastapi import Request
+from pydantic import BaseModel, Field
+from pydantic_core import to_json
+from starlette.requests import ClientDisconnect
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from shardlift.emulator.answers import WAS_CUT
+from shardlift.emulator.bodies import Body
+from shardlift.emulator.calls import call_of
+from shardlift.emulator.identity import CALL, TOKENS
+from shardlift.server.auth.callers import read_body
+from shardlift.server.errors import ApiError
+from shardlift.server.native.schemas import iso_time
+
+_REQUESTS_MAX = 10_000
+_BODY_MAX_BYTES = 16 * 1024
+_SECRET_HEADERS = frozenset({"authorization", "x-auth-token", "x-security-token", "cookie"})
+
+
+class RequestDocument(BaseModel):
+    """One request, and the status of its answer."""
+
+    at: str = Field(description="When it arrived")
+    call: str | None = Field(description="The operation, such as `upgrade_core`; null if Shardlift has no such call")
+    method: str = Field(description="GET, POST, PUT or DELETE")
+    path: str = Field(description="Without the query")
+    query: dict[str, str] = Field(description="The parameters")
+    headers: dict[str, str] = Field(description="In lower case, without credentials")
+    body: Any = Field(description="As JSON if it is that, else as text, up to 16 KiB; null if empty, or a password")
+    status: int | None = Field(description="Of the answer; null without one")
+
+
+class Journal:
+    """The newest requests, oldest first. `dropped`: how many older ones it has forgotten."""
+
+    def __init__(self) -> None:
+        self.requests: deque[RequestDocument] = deque(maxlen=_REQUESTS_MAX)
+        self.dropped = 0
+
+    def add(self, request: RequestDocument) -> None:
+        self.dropped += len(self.requests) == _REQUESTS_MAX
+        self.requests.append(request)
+
+    def clear(self) -> None:
+        self.requests.clear()
+        self.dropped = 0
+
+
+class Recording:
+    """Writes each request into the journal before its answer leaves. It ignores the native API and the page."""
+
+    def __init__(self, app: ASGIApp, *, journal: Journal) -> None:
+        self._app = app
+        self._journal = journal
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] != "http" or not scope["path"].startswith(("/v1", "/v2", "/v3")):
+            await self._app(scope, receive, send)
+            return
+        body, content, signs_in = Body(receive), b"", scope["path"] == TOKENS
+        request = Request(scope, body)
+        with suppress(ApiError, ClientDisconnect):  # the route meets the same
+            content = await read_body(request)
+        entry = RequestDocument(
+            at=iso_time(datetime.now(UTC)),
+            call=CALL if signs_in else call_of(scope),
+            method=request.method,
+            path=scope["path"],
+            query=dict(request.query_params),
+            headers={name: value for name, value in request.headers.items() if name not in _SECRET_HEADERS},
+            body=None if signs_in else _parsed(content[:_BODY_MAX_BYTES].decode(errors="replace")),
+            status=None,
+        )
+        self._journal.add(entry)
+
+        async def answer(message: Message) -> None:
+            if message["type"] == "http.response.start" and WAS_CUT not in scope:
+                entry.status = message["status"]
+            await send(message)
+
+        await self._app(scope, body.again, answer)
+
+
+def _parsed(text: str) -> object:
+    try:
+        found = json.loads(text)
+        to_json(found)  # it fails on deep nesting and on broken Unicode, and would break the whole list
+    except (ValueError, RecursionError):
+        return text or None
+    return found

@@ -1,0 +1,203 @@
+"""ListClusters and ShowCluster: what Shardlift has stored of a cluster, and what the cluster itself says now."""
+
+# ruff: noqa: FAST003  # the path parameters are those of the dependencies, which ruff does not follow across modules
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Annotated
+from urllib.parse import urlsplit
+
+from fastapi import APIRouter, Depends
+from pydantic import Field
+
+from shardlift.hosts.at_once import on_each
+from shardlift.hosts.kinds import kind_of
+from shardlift.model import Cluster, ClusterStatus, Image, Node, StepStatus, SubStep, Task, TaskKind, TaskStatus
+from shardlift.readable import some
+from shardlift.server.auth.callers import Caller, CssCluster, css_caller
+from shardlift.server.css.documents import CssDocument, css_time
+from shardlift.server.css.pages import image_of
+from shardlift.server.css.schemas import Limit, Offset, Start
+from shardlift.server.errors import SERVER_ERROR
+from shardlift.service.presence import Presence
+
+if TYPE_CHECKING:
+    from shardlift.service.service import Service
+
+router = APIRouter(prefix="/v1.0/{project_id}", tags=["CSS"])
+
+_FAILED = (TaskStatus.FAILED, TaskStatus.PARTIAL_FAILED)
+_FAILURES = {TaskKind.REBOOTING: "CSS.6002", TaskKind.REPLACING: "CSS.6004"}  # CSS has none for the other kinds
+
+
+class Datastore(CssDocument):
+    """What a cluster runs. During an upgrade, what its oldest node runs."""
+
+    type: str = Field(description="Engine: elasticsearch or opensearch")
+    version: str = Field(description="Engine version", examples=["2.19.4"])
+    sub_version: str = Field(description="Display name of the image", examples=["2.19.4_1.0.0_1105"])
+
+
+class Volume(CssDocument):
+    """The disk of a node."""
+
+    type: str = Field(description="LOCAL; empty when the size is unknown")
+    size: int = Field(description="Size of the file systems that hold the node's data, GiB; 0 when unknown")
+
+
+class Instance(CssDocument):
+    """One node."""
+
+    id: str = Field(description="Node id; stays through an upgrade")
+    name: str = Field(description="Node name; stays through an upgrade", examples=["css-test-ess-esn-1-1"])
+    type: str = Field(description="ess, ess-cold, ess-client or ess-master")
+    status: str = Field(description="200 in the cluster, 100 being created, 303 out of the cluster")
+    az_code: str = Field(description="Zone")
+    ip: str = Field(description="Address; stays through an upgrade")
+    spec_code: str = Field(description="Its type, and its heap if Shardlift has created it", examples=["ess.adopted"])
+    volume: Volume = Field(description="Its disk")
+
+
+class FailedReason(CssDocument):
+    """What is wrong with a cluster."""
+
+    error_code: str = Field(default=SERVER_ERROR.code, description="CSS.xxxx")
+    error_msg: str = Field(description="What went wrong")
+
+
+class ClusterDetail(CssDocument):
+    """A cluster. It is idle when `actions` is empty and `actionProgress` is `{}`."""
+
+    id: str = Field(description="Cluster ID")
+    name: str = Field(description="Cluster name")
+    status: str = Field(description="200 it answers, 100 being created, 303 unavailable")
+    actions: list[str] = Field(description="Running operations: UPGRADING, AZ_MIGRATION, REPLACING or REBOOTING")
+    action_progress: dict[str, str] = Field(description="Progress in percent", examples=[{"UPGRADING": "33%"}])
+    failed_reason: FailedReason | None = Field(
+        description="Why it does not answer, why its last task has failed, or which nodes it lacks; else null"
+    )
+    datastore: Datastore = Field(description="Engine, version and image")
+    instances: list[Instance] = Field(description="The nodes")
+    endpoint: str = Field(description="host:port of each node's REST API, joined by commas")
+    created: str = Field(description="When it was created or adopted, UTC")
+    updated: str = Field(description="When Shardlift last changed it, UTC")
+    https_enable: bool = Field(description="Whether its REST API speaks HTTPS")
+    authority_enable: bool = Field(description="Whether Shardlift logs in to its REST API")
+    disk_encrypted: bool = Field(default=False, description="Always false: Shardlift encrypts no disks")
+    backup_available: bool = Field(description="Whether the snapshot function is on")
+
+
+class ClusterList(CssDocument):
+    """The caller's clusters."""
+
+    total_size: int = Field(description="How many there are in all")
+    clusters: list[ClusterDetail] = Field(description="Those of this page")
+
+
+@router.get("/clusters", summary="ListClusters: the project's clusters")
+async def list_clusters(
+    caller: Annotated[Caller, Depends(css_caller)],
+    start: Start = None,
+    offset: Offset = None,
+    limit: Limit = 10,
+) -> ClusterList:
+    """Clusters of the project in the path, a page of them."""
+    page = await caller.service.clusters(caller.project_id, start=start or offset or 1, limit=limit)
+    return ClusterList(total_size=page.total, clusters=await _details(caller.service, page.items))
+
+
+@router.get("/clusters/{cluster_id}", summary="ShowCluster: one cluster")
+async def show_cluster(found: CssCluster) -> ClusterDetail:
+    """A cluster with its nodes. It is idle when `actions` is empty and `actionProgress` is `{}`."""
+    return (await _details(found.service, (found.cluster,)))[0]
+
+
+async def _details(service: Service, clusters: Sequence[Cluster]) -> list[ClusterDetail]:
+    """Return clusters as CSS shows them. We read the tasks after the clusters, so a busy cluster always has one."""
+    newest = await service.store.newest_tasks([one.id for one in clusters], brief=True)
+
+    async def detail(cluster: Cluster) -> ClusterDetail:
+        task = newest.get(cluster.id)
+        seen = await service.presences.of(cluster, task)
+        cluster = service.adoption.as_it_runs(cluster, seen.members)
+        image = image_of(service, cluster.image_id)
+        return cluster_detail(cluster, image, task, seen, logs_in=service.adoption.logs_in(cluster))
+
+    return await on_each(clusters, detail)
+
+
+def cluster_detail(
+    cluster: Cluster, image: Image | None, task: Task | None, seen: Presence, *, logs_in: bool = False
+) -> ClusterDetail:
+    """Return the cluster. `task` is its newest one."""
+    busy, subversion = cluster.busy_with, image.display_name if image else ""
+    return ClusterDetail(
+        id=cluster.id,
+        name=cluster.name,
+        status=ClusterStatus.UNAVAILABLE if seen.problem else cluster.status,
+        actions=[busy] if busy else [],
+        action_progress={busy: f"{_percent(task)}%"} if busy else {},  # clients compare it with `{}`
+        failed_reason=_failed_reason(cluster, task, seen),
+        datastore=Datastore(type=cluster.engine, version=str(cluster.version), sub_version=subversion),
+        instances=[_instance(cluster, node, task, seen) for node in cluster.nodes],
+        endpoint=",".join(urlsplit(node.url).netloc for node in cluster.nodes),
+        created=css_time(cluster.created_at),
+        updated=css_time(cluster.updated_at),
+        https_enable=any(node.url.startswith("https:") for node in cluster.nodes),
+        authority_enable=logs_in,
+        backup_available=cluster.snapshots.enabled,
+    )
+
+
+def _failed_reason(cluster: Cluster, task: Task | None, seen: Presence) -> FailedReason | None:
+    """A failed task counts until someone aborts it, and afterwards while a node is missing."""
+    if cluster.failed_reason:
+        return FailedReason(error_msg=cluster.failed_reason)
+    if seen.problem:
+        return FailedReason(error_msg=f"the cluster does not answer: {seen.problem}")
+    if cluster.busy_with:
+        return None
+    missing = [node.name for node in cluster.nodes if seen.there is not None and node.name not in seen.there]
+    lacks = [f"out of the cluster: {some(missing)}"] if missing else []
+    if task is not None and task.status in _FAILED and (missing or not task.aborting):
+        text = "; ".join([*lacks, f"task {task.id} is {task.status}: {task.fail_message}"])
+        return FailedReason(error_code=_FAILURES.get(task.kind, SERVER_ERROR.code), error_msg=text)
+    return FailedReason(error_msg=lacks[0]) if lacks else None
+
+
+def _instance(cluster: Cluster, node: Node, task: Task | None, seen: Presence) -> Instance:
+    made = f"heap-{cluster.heap_mib}m" if kind_of(cluster.driver).owned else "adopted"
+    size_bytes = seen.disk_bytes.get(node.name, 0)
+    return Instance(
+        id=node.id,
+        name=node.name,
+        type=node.instance_type,
+        status=_instance_status(cluster, node, task, seen),
+        az_code=node.zone,
+        ip=node.address,
+        spec_code=f"{node.instance_type}.{made}",
+        # Without type and size, Terraform keeps those that it knows.
+        volume=Volume(type="LOCAL" if size_bytes else "", size=size_bytes >> 30),
+    )
+
+
+def _instance_status(cluster: Cluster, node: Node, task: Task | None, seen: Presence) -> ClusterStatus:
+    """Without a look at the cluster, a node is unavailable between its shutdown and its rejoin."""
+    if seen.there is not None:
+        return ClusterStatus.AVAILABLE if node.name in seen.there else ClusterStatus.UNAVAILABLE
+    if task is None or cluster.status is not ClusterStatus.AVAILABLE:
+        return cluster.status
+    rows = {row.order: row.status for row in task.steps_of(node.name)}
+    away = rows.get(SubStep.NODE_SHUTDOWN, StepStatus.WAITING) is not StepStatus.WAITING
+    back = rows.get(SubStep.CLUSTER_REJOIN) is StepStatus.SUCCESS
+    return ClusterStatus.UNAVAILABLE if away and not back else ClusterStatus.AVAILABLE
+
+
+def _percent(task: Task | None) -> int:
+    if task is None or not task.total:
+        return 0
+    if task.status is TaskStatus.SUCCESS:  # a moment ago
+        return 100
+    done = sum(row.status is StepStatus.SUCCESS for row in task.steps)
+    return 100 * done // (len(SubStep) * len(task.total))

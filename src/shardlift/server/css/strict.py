@@ -1,0 +1,82 @@
+"""What the service refuses, and Shardlift can do. Only `shardlift emulate --strict` refuses it, too.
+
+The sources are the user guide and the API reference of CSS. docs/emulator.md lists these rules.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from fastapi import Request
+
+from shardlift.model import MULTI_AZ_CHANGE, Cluster, Image, InstanceType, Node, Task, TaskKind, TaskStatus
+from shardlift.model.values import listed
+from shardlift.server.errors import BAD_AZ, BAD_PARAMETER, CHECK_FAILED, NOT_RETRYABLE, ApiError, Row
+from shardlift.service.requests import MigrateRequest
+
+_IN_A_ZONE = 2
+_ZONES_MAX = 3
+_WITH_DATA = (InstanceType.ESS, InstanceType.COLD)
+
+
+def is_strict(request: Request) -> bool:
+    return bool(request.app.state.strict)
+
+
+def check_upgrade(cluster: Cluster) -> None:
+    """Raise ApiError unless each zone has two nodes of each type that it has at all."""
+    for (zone, kind), count in Counter((node.zone, node.instance_type) for node in cluster.nodes).items():
+        if count < _IN_A_ZONE:
+            raise _refused(CHECK_FAILED, f"needs two nodes of each type in each zone, and {zone} has one {kind} node")
+
+
+def check_retry(task: Task) -> None:
+    """Raise ApiError unless the task has failed. This also holds for its abort."""
+    if task.status is not TaskStatus.FAILED or task.aborting:
+        state = "was aborted" if task.aborting else f"is {task.status}"
+        raise _refused(NOT_RETRYABLE, f"retries and aborts only a FAILED task, and this one {state}")
+
+
+def check_abort(task: Task, cluster: Cluster, image: Image | None) -> None:
+    """Raise ApiError if the abort would leave two versions, or a half-done change of zones."""
+    crosses = task.kind is TaskKind.UPGRADING and image is not None and image.version != cluster.version
+    if task.completed and (crosses or task.kind is TaskKind.AZ_MIGRATION):
+        done = f"{len(task.completed)} of {len(task.total)}"
+        raise _refused(NOT_RETRYABLE, f"aborts such a task only before the first node is done, and {done} are")
+
+
+def check_zones(cluster: Cluster, asked: MigrateRequest) -> None:
+    """Raise ApiError unless the request adds zones as the service does."""
+    if asked.migrate_type != MULTI_AZ_CHANGE:
+        return
+    present, target = {node.zone for node in cluster.nodes}, {*listed(asked.target)}
+    if left := sorted(present - target):
+        raise _refused(BAD_AZ, f"keeps all present zones in a {MULTI_AZ_CHANGE}, and target_az lacks {left[0]}")
+    if len(target) > _ZONES_MAX:
+        raise _refused(BAD_AZ, f"has at most {_ZONES_MAX} zones for a cluster, and target_az has {len(target)}")
+    if len(present) > 1:
+        return
+    if asked.inst_type != "all":
+        raise _refused(BAD_PARAMETER, "spreads a cluster of one zone only with the inst_type all")
+    data = sum(node.instance_type in _WITH_DATA for node in cluster.nodes)
+    if len(target) == _IN_A_ZONE and data < _IN_A_ZONE * len(target):
+        raise _refused(
+            CHECK_FAILED, f"goes from one zone to two only with two data nodes in each, and there are {data}"
+        )
+
+
+def check_replacement(cluster: Cluster, node: Node) -> None:
+    """Raise ApiError if this is the only data node of its zone."""
+    with_data = [one for one in cluster.nodes if one.zone == node.zone and one.instance_type in _WITH_DATA]
+    if with_data == [node]:
+        raise _refused(CHECK_FAILED, f"replaces a data node only if its zone has another one, and {node.zone} has none")
+
+
+def check_kind(kind: TaskKind) -> None:
+    """Raise ApiError for tasks that the service does not list."""
+    if kind not in {TaskKind.UPGRADING, TaskKind.AZ_MIGRATION}:
+        raise _refused(BAD_PARAMETER, f"has no action_mode {kind}")
+
+
+def _refused(row: Row, what: str) -> ApiError:
+    return ApiError(row, f"CSS {what}. This emulator is strict, so it refuses that, too.")

@@ -1,0 +1,113 @@
+"""Fake nodes of a cluster that Shardlift can adopt."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from threading import Thread
+from typing import Any
+
+import pytest
+
+# Node names may have any form.
+NAMES = ("data 1", "données-2", "data-3")
+
+
+class FakeCluster:
+    """Nodes that answer what an adoption asks. `silent`: those whose own URL leads to another node.
+
+    `rack`: the attribute over which the engine spreads copies.
+    """
+
+    def __init__(
+        self, silent: frozenset[str] = frozenset(), rack: str | None = None, down: frozenset[str] = frozenset()
+    ) -> None:
+        self.silent, self.rack, self.members = silent, rack, [name for name in NAMES if name not in down]
+        self.servers = {name: ThreadingHTTPServer(("127.0.0.1", 0), self._handler(name)) for name in NAMES}
+        self.addresses = {name: f"127.0.0.1:{server.server_port}" for name, server in self.servers.items()}
+        self.logins: set[str | None] = set()
+        self.asked: list[str] = []
+        self.version = "8.19.0"
+        self.repositories: dict[str, list[dict[str, object]]] = {}
+
+    @property
+    def url(self) -> str:
+        return f"http://{self.addresses[NAMES[0]]}"
+
+    def answer(self, name: str, path: str) -> object:
+        self.asked.append(path)
+        if path.startswith("/_cluster/health"):
+            return {"cluster_name": "books"}
+        if path.startswith("/_cluster/settings"):
+            aware = {"cluster.routing.allocation.awareness.attributes": self.rack} if self.rack else {}
+            return {"persistent": {}, "transient": {}, "defaults": aware}
+        if path.startswith("/_cluster/state"):
+            nodes = {
+                f"id-{at}": {"name": one, "ephemeral_id": f"e{at}", "transport_address": f"127.0.0.1:930{at}"}
+                for at, one in enumerate(self.members)
+            }
+            return {"master_node": "id-0", "nodes": nodes}
+        if path.startswith("/_nodes/_local"):
+            return {"nodes": {"x": {"name": "another" if name in self.silent else name}}}
+        return {"nodes": {f"id-{at}": self._node(one) for at, one in enumerate(self.members)}}
+
+    def snapshots(self, method: str, path: str) -> object:
+        _, _, repository, *name = path.partition("?")[0].split("/")
+        if not name:
+            return {name: {"type": "s3"} for name in self.repositories}
+        if method == "PUT":
+            taken = {"snapshot": name[0], "state": "SUCCESS", "indices": ["books"], "version": "8.19.0-8.19.3"}
+            self.repositories[repository].append(taken)
+        return {"snapshots": self.repositories[repository], "accepted": True}
+
+    def _node(self, name: str) -> dict[str, object]:
+        return {
+            "name": name,
+            "version": self.version,
+            "fs": {"total": {"total_in_bytes": (100 + NAMES.index(name)) << 30, "available_in_bytes": 1 << 30}},
+            "build_type": "deb",
+            "roles": ["data", "master"],
+            "attributes": {"zone" if self.rack is None else self.rack: "zone-a"},
+            "http": {"publish_address": self.addresses[name]},
+            "settings": {"path": {"home": "/usr/share/elasticsearch", "data": ["/data/1", "/data/2"]}},
+        }
+
+    def _handler(self, name: str) -> type[BaseHTTPRequestHandler]:
+        cluster = self
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_GET(self) -> None:
+                cluster.logins.add(self.headers.get("authorization"))
+                self.rfile.read(int(self.headers.get("content-length", 0)))
+                saves = self.path.startswith("/_snapshot")
+                answer = cluster.snapshots(self.command, self.path) if saves else cluster.answer(name, self.path)
+                body = json.dumps(answer).encode()
+                self.send_response(200)
+                self.send_header("Content-Type", "application/json")
+                self.send_header("Content-Length", str(len(body)))
+                self.end_headers()
+                self.wfile.write(body)
+
+            do_PUT = do_GET  # noqa: N815
+
+            def log_message(self, *_: object) -> None:
+                """Keep stderr clean."""
+
+        return Handler
+
+
+@pytest.fixture
+def start() -> Iterator[Callable[..., FakeCluster]]:
+    with ExitStack() as running:
+
+        def run(**options: Any) -> FakeCluster:
+            cluster = FakeCluster(**options)
+            for server in cluster.servers.values():
+                running.enter_context(server)
+                Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+                running.callback(server.shutdown)
+            return cluster
+
+        yield run
