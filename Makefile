@@ -15,7 +15,7 @@ UV := $(BIN)/python tools/uv.py pip install --quiet --python $(LOWEST)/bin/pytho
 CORES := $(shell nproc 2>/dev/null || echo 2)
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-unit test-flows test-ssh test-long test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-lowest try-new-systems check serve sim bench-moves bench-api bench-check bench-check-url bench-hosts bench-many-hosts bench-large bench-pages bench-emulator bench-workers check-clients wheel bundle release-notes lock clean
+.PHONY: help setup demo test test-unit test-flows test-ssh test-long test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients test-lowest try-new-systems check serve sim bench-moves bench-api bench-check bench-check-url bench-hosts bench-many-hosts bench-large bench-pages bench-emulator bench-workers wheel bundle release-notes lock clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1|\2/p' Makefile | while IFS='|' read -r name text; do printf '%-22s %s\n' "$$name" "$$text"; done
@@ -46,7 +46,7 @@ test-ssh: $(STAMP) ## one real upgrade of three hosts over SSH by apt, with a cr
 	@$(PYTEST) tests/real/hosts -n 0 --timeout 3600 $(ARGS)
 
 test-long: ## all that make test and make test-ssh leave out: hours
-	@$(MAKE) --keep-going test-lowest test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts
+	@$(MAKE) --keep-going test-lowest test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients
 	@$(MAKE) sim SEEDS=2300
 
 test-alerts: $(STAMP) ## each alert fires when a simulated upgrade gets into its state, and no other alert does
@@ -72,6 +72,10 @@ test-workers: $(STAMP) ## three workers on PostgreSQL upgrade 200 simulated and 
 
 test-hosts: bundle ## real hosts under faults, with systemd, SSH, apt, dnf and archives; needs root
 	@$(PYTEST) tests/long/hosts -n 0 --timeout 3600 $(ARGS)
+
+test-clients: $(STAMP) ## the SDKs of Python, Go and Node and otcextensions on real hosts; needs root (ARGS="-k simulated": does not)
+	@$(PROGRAMS) go node
+	@$(PYTEST) tests/long/clients -n 0 -s --timeout 7200 $(ARGS)
 
 test-lowest: $(STAMP) ## the quick tests with the lowest versions of all packages that pyproject.toml allows
 	@rm -rf $(LOWEST)
@@ -100,9 +104,6 @@ serve: $(STAMP) ## the API and the runner, in the foreground
 
 sim: $(STAMP) ## simulated upgrades under faults (SEEDS=2000, or SEED=17 to repeat one with its transcript)
 	@$(BIN)/python -m shardlift.trials $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),200)) $(ARGS)
-
-check-clients: $(STAMP) ## the Go and Node SDKs against an emulator; needs Go and Node.js, fetches the SDKs (ARGS=go)
-	@PATH="$$PATH:/usr/local/go/bin" $(BIN)/python tools/check_clients.py $(ARGS)
 
 bench-moves: $(STAMP) ## bytes and time of each strategy and of plain scripts, simulated and real (ARGS="--simulated 10 --real 3")
 	@echo "== bench-moves: each strategy and plain scripts, on simulated and on real nodes"

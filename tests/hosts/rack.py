@@ -18,7 +18,7 @@ A rack is a folder with its hosts, and one control group. The variable HOSTS_DIR
 holds the namespaces with our mounts and network. The kernel removes them when the last of our processes ends. So any
 number of racks can run at once, all with the same addresses.
 
-The hosts see the shared packages and a JVM at /srv/share, read-only.
+The hosts see the shared packages and a JVM at /srv/share, read-only. All of them can write to /srv/backups.
 """
 
 from __future__ import annotations
@@ -41,6 +41,7 @@ from tests.hosts.base import HOSTS_MAX, NET, base, cache, key, tools
 
 PROJECT = Path(__file__).parents[2]
 _COMMAND = "python -m tests.hosts.rack"
+BACKUPS = "/srv/backups"
 _DATA = "var/lib/opensearch"  # where `disk` mounts the data disk
 _BOOT_S = 300
 _END_S = 60
@@ -220,12 +221,12 @@ class Rack:
         # The mounts end with the host. The disk is volatile, which means that it ignores fsync: no host outlives this
         # machine. systemd-nspawn ends with 133 when the host reboots, so start it again.
         run = f"""
-            cd {home} && rm -rf work && mkdir -p work root
+            cd {home} && rm -rf work && mkdir -p work root && mkdir -p -m 1777 ../backups
             mount -t overlay -o lowerdir={":".join(map(str, below))},upperdir=disk,workdir=work,volatile {name} root
             if test -f data.img; then mkdir -p root/{_DATA} && mount data.img root/{_DATA}; fi
             while {tools()}/bin/systemd-nspawn --quiet --directory=root --boot --capability=CAP_NET_ADMIN \\
                 --register=no --keep-unit --hostname={name} --network-namespace-path=/run/netns/{name} \\
-                --bind-ro={(self.home / "share").resolve()}:/srv/share \\
+                --bind-ro={(self.home / "share").resolve()}:/srv/share --bind={self.home}/backups:{BACKUPS} \\
                 --resolv-conf=off --timezone=off --link-journal=no --console=pipe
                 test $? = 133; do :; done"""
         command = self._inside("unshare", "--mount", "sh", "-c", run)

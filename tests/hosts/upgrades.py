@@ -43,6 +43,7 @@ sudo dnf -qy install opensearch-2.19.4 >/dev/null 2>&1
 sudo find /etc/opensearch -name '*.rpmnew' -delete
 sudo systemctl enable -q --now opensearch
 """
+_CERTS = "/etc/opensearch/certs"
 _OWN_OPTION = "-Dbooks.mark=own"
 
 
@@ -101,6 +102,16 @@ def add_plugin(books: Books, plugin: str) -> None:
         archive = subprocess.run(["tar", "c", "-C", temporary, plugin], stdout=subprocess.PIPE, check=True).stdout
     for name in HOSTS:
         books.rack.run(name, f"sudo tar x --no-same-owner -C {folder}", archive)
+
+
+def renew(books: Books, host: str) -> None:
+    """Give the host an empty disk, with a certificate for a node that will come."""
+    rack = books.rack
+    rack.renew(host)
+    rack.boot(host)
+    for file in ("pem", "key"):
+        content = (books.ca.parent / f"{host}.{file}").read_bytes()
+        rack.run(host, f"sudo mkdir -p {_CERTS} && sudo tee {_CERTS}/node.{file} >/dev/null", content)
 
 
 def use_rpm(books: Books) -> None:

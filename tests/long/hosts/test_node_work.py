@@ -17,25 +17,14 @@ from huaweicloudsdkcss.v1 import CssClient, UpdateAzByInstanceTypeReq, UpdateAzB
 from tests.engine.server import Server, probed
 from tests.hosts.books import HOSTS, SPARE, Books
 from tests.hosts.rack import Rack, address
-from tests.hosts.upgrades import adopt, ended, log_in, logs, nothing_left
+from tests.hosts.upgrades import adopt, ended, log_in, logs, nothing_left, renew
 from tests.quick_start import command
 
-_CERTS = "/etc/opensearch/certs"
 # A new configuration: each node gets its zone.
 _ZONES = """#!/bin/sh
 case $SHARDLIFT_NODE in h1) zone=a ;; h2) zone=b ;; *) zone=c ;; esac
 echo "node.attr.zone: $zone" | sudo tee -a /etc/opensearch/opensearch.yml
 """
-
-
-def renew(books: Books, host: str) -> None:
-    """Give the host an empty disk, with a certificate for a node that will come."""
-    rack = books.rack
-    rack.renew(host)
-    rack.boot(host)
-    for file in ("pem", "key"):
-        content = (books.ca.parent / f"{host}.{file}").read_bytes()
-        rack.run(host, f"sudo mkdir -p {_CERTS} && sudo tee {_CERTS}/node.{file} >/dev/null", content)
 
 
 def change_zones(home: Path, server_url: str, source: str, target: str) -> None:
