@@ -111,6 +111,8 @@ def java(reference: str) -> Jvm:
 
 
 _PROGRAMS = {
+    "go": (go,),
+    "node": (node,),
     "chromium": (libatomic, _browser),
     "git": (git,),
     "haproxy": (haproxy,),
