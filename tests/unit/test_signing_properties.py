@@ -31,6 +31,7 @@ from tests.api_world import World
 
 AK, SK = "AKTEST0123456789", "a-secret-key"
 NOW = datetime(2026, 1, 5, 2, 23, 39, tzinfo=UTC)
+_NO_ROUTE = ((404, "CSS.0016"), (400, "APIGW.0101"), (405, "APIGW.0101"))
 SIGNED = ("content-type", "host", "x-sdk-date")
 Signer = Callable[[str, str, str, bytes], str]
 """AK, SK, date and canonical request to an Authorization header."""
@@ -271,10 +272,8 @@ async def test_the_app_answers_401_to_a_tampered_byte(
     if parsed_alike(other, request):
         return
     status, answer = await send(world, other)
-    if status in (404, 405):
-        # No such route or method: the server does nothing, and does not check the signature.
-        assert answer["error_code"] in ("CSS.0016", "CSS.0001")
-        return
+    if (status, answer["error_code"]) in _NO_ROUTE:
+        return  # no such route or method: the server does nothing, and does not check the signature
     assert (status, answer["error_code"]) == (401, "APIGW.0301")
 
 

@@ -17,6 +17,7 @@ from shardlift.service.policies import changed_policy
 from shardlift.service.requests import PolicyChange
 from shardlift.store.store import Store, set_policy
 
+_ANEW = "start a new upgrade for the nodes that are left"
 _NO_RETRY = {TaskStatus.RUNNING: "wait for its end", TaskStatus.SUCCESS: "there is nothing left to do"}
 
 
@@ -89,7 +90,7 @@ class TaskControl:
             raise RefusedError(
                 f"task {task.id} is {task.status}{' and was aborted' if task.aborting else ''}; only a FAILED one that "
                 "was not aborted can be retried",
-                remedy=_NO_RETRY.get(task.status, "start a new task for the nodes that are left"),
+                remedy=(not task.aborting and _NO_RETRY.get(task.status)) or _ANEW,
             )
 
     async def abort(self, task: Task) -> None:

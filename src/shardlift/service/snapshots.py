@@ -24,7 +24,7 @@ from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.protocol import Owner, able
 from shardlift.model import FREQUENCIES, Cluster, Snapshot, SnapshotSeen, SnapshotSettings, SnapshotState, parse_period
 from shardlift.model.values import listed
-from shardlift.printed import command
+from shardlift.printed import command, request
 from shardlift.readable import some
 from shardlift.service.audit import note
 from shardlift.store.leases import Lease
@@ -265,7 +265,8 @@ async def _repository(cluster: Cluster, engine: Engine) -> str:
     has = f"several repositories for snapshots: {some(names)}" if names else "no repository for snapshots"
     other = ", or name one as `bucket` in the snapshot settings of the CSS API" if names else ""
     raise NoRepositoryError(
-        f"cluster {cluster.name} has {has}", remedy=f"register one with `PUT _snapshot/{REPOSITORY}`{other}"
+        f"cluster {cluster.name} has {has}",
+        remedy=f"register one with `{request('PUT _snapshot/{}', REPOSITORY)}`{other}",
     )
 
 
