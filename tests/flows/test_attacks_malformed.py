@@ -6,6 +6,7 @@ import itertools
 import json
 import re
 import socket
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -160,7 +161,8 @@ def test_the_server_refuses_wrong_http(live: Live, what: str) -> None:
 def test_the_upgrade_succeeds(live: Live) -> None:
     """This is the last test of the module, after all attacks."""
     with live.client(ANSWER_TIMEOUT_S) as client:
-        for _ in range(20):
+        end_s = time.monotonic() + 600  # alone on its worker, this test meets the upgrade at its beginning
+        while time.monotonic() < end_s:
             task = client.get(f"/api/v1/tasks/{live.task_id}").json()
             if task["status"] != "RUNNING":
                 break

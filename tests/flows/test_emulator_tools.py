@@ -196,7 +196,8 @@ def test_a_paused_task_names_its_node_and_the_reason(css: Emulator) -> None:
     css.call("POST", f"/api/v1/tasks/{begun['id']}/pause")
     task = until(lambda: newest(css), lambda task: "someone to resume it" in task["currentNodeDetail"][12]["desc"])
     assert (task["status"], task["currentNodeDetail"][12]["status"]) == ("RUNNING", "RUNNING")
-    assert task["currentNodeName"] == css.call("GET", f"/api/v1/tasks/{task['id']}")["completed"][-1]
+    done = css.call("GET", f"/api/v1/tasks/{task['id']}")["nodes_completed"]
+    assert task["currentNodeName"] == task["totalNodes"].split(",")[done - 1]
 
 
 def test_a_node_that_does_not_start_is_unavailable_with_the_reason(css: Emulator) -> None:
