@@ -104,6 +104,19 @@ class SqliteDatabase(Database):
         await super().close()
 
 
+class _Connection(sqlite3.Connection):
+    """Ends its transaction when it is closed.
+
+    SQLAlchemy closes the connection of a task that is cancelled within a statement. SQLite would keep its lock until
+    the garbage collector has found the cursor, and nobody could write meanwhile.
+    """
+
+    def close(self) -> None:
+        with suppress(sqlite3.Error):
+            self.rollback()
+        super().close()
+
+
 class _StoreErrors:
     """Turn SQLite's errors into StoreError with a remedy."""
 
@@ -226,7 +239,7 @@ def last_use(path: Path) -> Iterator[Connection]:
 
 def connect(path: Path, opener: Callable[[], SynchronousConnection] | None = None) -> SqliteDatabase:
     """Connect to the database at `path`, whose schema is up to date. `opener` replaces the usual connections."""
-    more = {} if opener is None else {"creator": opener}
+    more: dict[str, Any] = {"connect_args": {"factory": _Connection}} if opener is None else {"creator": opener}
     engine = create_async_engine(f"sqlite+aiosqlite:///{path}", **more)
     event.listen(engine.sync_engine, "connect", _on_connect)
     event.listen(engine.sync_engine, "begin", _on_begin)

@@ -1,0 +1,37 @@
+"""A task that is cancelled in the middle of a write must not keep others from writing."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+import threading
+from contextlib import closing
+from pathlib import Path
+
+from sqlalchemy import text
+
+from shardlift.store.sqlite import open_database
+
+
+async def test_a_cancelled_statement_leaves_no_lock(tmp_path: Path) -> None:
+    path, begun, go_on = tmp_path / "shardlift.db", threading.Event(), threading.Event()
+
+    def held() -> bool:
+        begun.set()
+        return go_on.wait(60)
+
+    async with open_database(path) as database:
+
+        async def write() -> None:
+            async with database.write() as connection:
+                await (await connection.get_raw_connection()).driver_connection.create_function("held", 0, held)
+                await connection.execute(text("SELECT held() FROM sqlite_master"))
+
+        writing = asyncio.create_task(write())
+        await asyncio.to_thread(begun.wait, 60)
+        writing.cancel()
+        go_on.set()
+        await asyncio.wait({writing})  # its exception still refers to the cursor
+        with closing(sqlite3.connect(path, timeout=2, isolation_level=None)) as other:
+            other.execute("BEGIN IMMEDIATE")
+            assert other.in_transaction
