@@ -150,7 +150,8 @@ class Emulation:
         await self.offer_patch(cluster)
         if shape.snapshot:
             await _take_snapshot(service, cluster)
-        self._start = await Start.of(service)
+        async with self._resting():  # a task of an earlier run may be at work
+            self._start = await Start.of(service)
         self.account = identity.Account(shape.user, shape.password or credentials.sk, project_id, credentials.token)
         return Ready(
             url=credentials.url,
@@ -179,12 +180,17 @@ class Emulation:
         """Return to the start, also in the middle of a task. Raises RefusedError if the home has anything real."""
         async with self._turn:
             await require_simulated(self._service)
-            await self._end_work()
-            try:
+            async with self._resting():
                 await self._start.restore(self._service)
                 self.journal.clear()
-            finally:
-                await self._begin_work()
+
+    @asynccontextmanager
+    async def _resting(self) -> AsyncIterator[None]:
+        await self._end_work()
+        try:
+            yield
+        finally:
+            await self._begin_work()
 
     async def _add_images(self) -> str:
         """Add the own images, and return that of the cluster. `engine:version` does not mean one of them."""
@@ -209,8 +215,8 @@ class Emulation:
             ended.result()
 
     async def _end_work(self) -> None:
-        self._working.cancel()
-        await asyncio.wait({self._working})
+        while self._working.cancel():  # again, because work goes on if an error replaces its cancellation
+            await asyncio.wait({self._working}, timeout=1)
         if not self._working.cancelled():
             self._working.result()
 
