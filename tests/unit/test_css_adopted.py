@@ -10,7 +10,10 @@ from typing import Any
 import pytest
 
 from shardlift.clock import SystemClock
+from shardlift.emulator.server import Emulation, Shape
+from shardlift.errors import RefusedError
 from shardlift.model import Access
+from shardlift.server.working import working
 from tests.api_client import assert_error, open_api
 from tests.api_world import World
 from tests.unit.adopted_nodes import NAMES, FakeCluster, start
@@ -120,3 +123,10 @@ async def test_shardlift_does_not_guess_a_repository(world, nodes, repositories,
     answer = await world.call("POST", world.path("/index_snapshot"), body={"name": "before"})
     assert said in assert_error(answer, 400, "CSS.5140")["error_msg"]
     assert (await world.call("GET", world.path("/index_snapshots"))).json() == {"backups": []}
+
+
+async def test_an_emulator_with_a_real_cluster_refuses_its_reset(world: World) -> None:
+    emulation = Emulation(Shape(), working)
+    emulation.app(world.service)
+    with pytest.raises(RefusedError, match="the real cluster prod"):
+        await emulation.reset()

@@ -12,8 +12,9 @@ import structlog
 
 from shardlift.model import Task, TaskKind, TaskStatus
 from shardlift.server.css.schemas import UpgradeCoreBody
+from shardlift.service.requests import UpgradeRequest
 from tests.api_client import BASE, assert_error
-from tests.api_world import World, make_world
+from tests.api_world import NEW, World, add_cluster, make_world
 from tests.samples import START
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
@@ -282,3 +283,15 @@ async def test_only_the_log_has_the_traceback_of_a_bug(world: World, monkeypatch
     crashed = next(line for line in lines if line["event"] == "request_crashed")
     assert crashed["log_level"] == "error"
     assert crashed["exc_info"]
+
+
+async def test_a_task_says_that_it_waits_for_its_turn_until_it_does_not(world: World) -> None:
+    others = [
+        await add_cluster(world.api, world.mine, f"other-{at}", "az-a")
+        for at in range(world.service.settings.project_clusters_max)
+    ]
+    ahead = [await world.service.upgrade(UpgradeRequest(one.id, NEW)) for one in others]
+    await world.upgrade()
+    assert "It waits for its turn" in (await details(world))[0]["currentNodeDetail"][0]["desc"]
+    await world.service.pause(ahead[0].id)
+    assert "It waits" not in (await details(world))[0]["currentNodeDetail"][0]["desc"]

@@ -24,16 +24,12 @@ from typing import Any
 import structlog
 
 from shardlift.emulator.homes import temporary_home
+from shardlift.emulator.plugin import css_emulator
 from shardlift.emulator.server import IMAGE, NAME, Ready, Shape, emulating, strict_nodes
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.model import InstanceType, Simulation, Strategy
 from shardlift.service.requests import NodeGroup
 from shardlift.settings import OLD_NAMES, Settings
-
-try:
-    from shardlift.emulator.plugin import css_emulator
-except ImportError:  # `emulator` works without pytest
-    css_emulator = None  # type: ignore[assignment]  # `shardlift.testing` names it
 
 __all__ = ["Emulator", "css_emulator", "emulator"]
 
