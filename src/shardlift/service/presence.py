@@ -88,15 +88,19 @@ class Presences:
             names, disks = frozenset(one.name for one in members), dict(known.presence.disk_bytes)
             arrived = names - {one.name for one in known.presence.members}
             if arrived or self._clock.elapsed_s() >= known.disks_until_s:
-                disks |= await _disk_bytes(engine)
+                disks |= _sizes(members) or await _disk_bytes(engine)  # only the simulator has them at once
                 known.disks_until_s = self._clock.elapsed_s() + _DISKS_S
         return Presence(names, members, disk_bytes=disks)
+
+
+def _sizes(members: tuple[NodeSeen, ...]) -> dict[str, int]:
+    return {one.name: one.disk_total_bytes for one in members if one.disk_total_bytes}
 
 
 async def _disk_bytes(engine: Engine) -> dict[str, int]:
     with suppress(EngineError, TimeoutError):
         async with asyncio.timeout(_PATIENCE_S):
-            return {one.name: one.disk_total_bytes for one in await engine.nodes_with_load() if one.disk_total_bytes}
+            return _sizes(await engine.nodes_with_load())
     return {}
 
 

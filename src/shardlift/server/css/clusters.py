@@ -6,7 +6,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated
-from urllib.parse import urlsplit
 
 from fastapi import APIRouter, Depends
 from pydantic import Field
@@ -141,7 +140,7 @@ def cluster_detail(
         failed_reason=_failed_reason(cluster, task, seen),
         datastore=Datastore(type=cluster.engine, version=str(cluster.version), sub_version=subversion),
         instances=[_instance(cluster, node, task, seen) for node in cluster.nodes],
-        endpoint=",".join(urlsplit(node.url).netloc for node in cluster.nodes),
+        endpoint=",".join(node.url.partition("://")[2] for node in cluster.nodes),
         created=css_time(cluster.created_at),
         updated=css_time(cluster.updated_at),
         https_enable=any(node.url.startswith("https:") for node in cluster.nodes),
