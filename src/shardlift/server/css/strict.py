@@ -15,7 +15,7 @@ from shardlift.server.errors import BAD_AZ, BAD_PARAMETER, CHECK_FAILED, NOT_RET
 from shardlift.service.requests import MigrateRequest
 
 _IN_A_ZONE = 2
-_ZONES_MAX = 3
+_TWO_ZONES, _ZONES_MAX = 2, 3
 _WITH_DATA = (InstanceType.ESS, InstanceType.COLD)
 
 
@@ -59,7 +59,7 @@ def check_zones(cluster: Cluster, asked: MigrateRequest) -> None:
     if asked.inst_type != "all":
         raise _refused(BAD_PARAMETER, "spreads a cluster of one zone only with the inst_type all")
     data = sum(node.instance_type in _WITH_DATA for node in cluster.nodes)
-    if len(target) == _IN_A_ZONE and data < _IN_A_ZONE * len(target):
+    if len(target) == _TWO_ZONES and data < _IN_A_ZONE * len(target):
         raise _refused(
             CHECK_FAILED, f"goes from one zone to two only with two data nodes in each, and there are {data}"
         )
