@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 
 _KIB = 1024
-_NAMES_SHOWN = 5
+_NAMES_SHOWN, _EACH_MAX = 5, 3
 _SHORT_S, _MINUTE_S, _HOUR_S, _DAY_S = 10, 60, 3600, 86_400
 
 
@@ -54,3 +55,25 @@ def image_name(image: Mapping[str, object]) -> str:
 def moment(text: object) -> str | None:
     """Return a point in time of a JSON document, in UTC: `2026-01-05 02:23:39 UTC`."""
     return f"{datetime.fromisoformat(str(text)).astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC" if text else None
+
+
+def folded(findings: Iterable[Mapping[str, str]], others: str = "--json") -> list[Mapping[str, str]]:
+    """Return the findings, with one for all that have the same rule and reason, if there are more than a few.
+
+    A large cluster has the same one for thousands of indices. `others`: where a person finds all of them.
+    """
+    groups: dict[tuple[str, str, str], list[Mapping[str, str]]] = defaultdict(list)
+    for found in findings:
+        groups[found["rule"], found["severity"], found["reason"]].append(found)
+    return [
+        one for group in groups.values() for one in (group if len(group) <= _EACH_MAX else [_as_one(group, others)])
+    ]
+
+
+def _as_one(group: list[Mapping[str, str]], others: str) -> Mapping[str, str]:
+    first = group[0]
+    one = {**first, "subject": some([found["subject"] for found in group])}
+    for part in ("evidence", "remedy"):
+        if any(found[part] != first[part] for found in group):
+            one[part] = f"for {first['subject']}: {first[part]} ({others} has the others)"
+    return one

@@ -56,6 +56,7 @@ _RECEIVERS = {
     "audit_syslog": (("udp", "tcp", "unix"), "udp://logs:514, tcp://logs:514 or unix:///dev/log"),
     "audit_url": (("http", "https"), "https://logs.example.com/shardlift"),
     "notify_url": (("http", "https"), "https://hooks.example.com/shardlift"),
+    "page_url": (("http", "https"), "https://shardlift.example.com"),
     "smtp_url": (("smtp", "smtps"), "smtps://user:password@mail.example.com"),
 }
 # Errors do not show these values, because they can have passwords.
@@ -85,6 +86,9 @@ class Settings(BaseSettings):
         default="",
         description="host names under which browsers may open the page, separated by commas, besides localhost and the "
         "names of this machine",
+    )
+    page_url: str = Field(
+        default="", description="URL at which colleagues reach the page, such as that of a proxy; shared links have it"
     )
     notify_url: str = Field(
         default="", description="URL that gets a message when a task starts, waits for you, or ends"

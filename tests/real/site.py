@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 import pytest
 from playwright.sync_api import Browser, BrowserContext, Page, sync_playwright
@@ -50,10 +51,24 @@ class Site:
         found: dict[str, object] = json.loads(command(self.home, *words, "--json"))
         return found
 
-    def create(self, name: str, speed: int = 60, *words: str) -> None:
-        self.run(
-            "cluster", "create", name, "--driver", "sim", "--image", "opensearch:2.19.4", "--speed", str(speed), *words
-        )
+    def ask(self, method: str, path: str, body: object = None) -> dict[str, Any]:
+        """Send a request to the native API, as the owner of the home."""
+        server = own_server(self.home)
+        assert server is not None, "it runs"
+        status, answer = server.send(method, f"/api/v1/{path}", None if body is None else json.dumps(body).encode())
+        assert status < 300, answer
+        found: dict[str, Any] = json.loads(answer)
+        return found
+
+    def add(self, name: str, image: str, nodes: int, simulation: dict[str, object]) -> None:
+        body = {"name": name, "image": image, "nodes": {"ess": nodes}, "zones": ["a", "b", "c"], "driver": "sim"}
+        operation = self.ask("POST", "clusters", {**body, "simulation": simulation})
+        while operation["status"] == "RUNNING":
+            operation = self.ask("GET", f"operations/{operation['operation_id']}?wait_s=10")
+        assert operation["status"] == "SUCCESS", operation
+
+    def create(self, name: str, speed: int = 60) -> None:
+        self.add(name, "opensearch:2.19.4", 3, {"speed": speed})
 
     def upgrade(self, name: str, *words: str) -> str:
         """Start an upgrade, and return the path of its page."""

@@ -7,12 +7,11 @@ from pathlib import Path
 
 from shardlift import __version__
 from shardlift.cli.client import Client, Document
-from shardlift.cli.findings import folded
 from shardlift.cli.forecast import print_forecast
 from shardlift.cli.output import print_findings, say, stdout
 from shardlift.errors import UsageError
 from shardlift.printed import printable
-from shardlift.readable import duration, size
+from shardlift.readable import duration, folded, size
 
 _NAMES_MAX = 5
 

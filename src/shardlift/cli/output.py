@@ -16,9 +16,9 @@ from rich.cells import cell_len, set_cell_size
 from rich.console import Console
 from rich.text import Text
 
-from shardlift.cli.findings import folded
 from shardlift.errors import RefusedError, ShardliftError
 from shardlift.printed import printable
+from shardlift.readable import folded
 
 if TYPE_CHECKING:
     from pathlib import Path

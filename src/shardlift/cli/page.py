@@ -36,3 +36,5 @@ def open_page(
         say("your browser shows the page")
     elif not share:
         say("open this link in a browser within ten minutes; it works once")
+    elif found.get("only_here"):
+        say("this link works only on the server's machine; `shardlift docs page#other-machines` says what to do")

@@ -10,7 +10,6 @@ import typer
 from shardlift.cli.activities import post_watched
 from shardlift.cli.asking import at_terminal
 from shardlift.cli.client import Client, Document
-from shardlift.cli.findings import folded
 from shardlift.cli.operations import pull_for
 from shardlift.cli.options import ClusterRef
 from shardlift.cli.output import AsJson, print_fields, print_findings, print_json, print_table, say
@@ -21,7 +20,7 @@ from shardlift.model import EngineKind, Finding, TaskStatus, UpgradePathStatus, 
 from shardlift.model.values.releases import release
 from shardlift.planning.versions import hop_allowed
 from shardlift.printed import command
-from shardlift.readable import moment, size, some
+from shardlift.readable import folded, moment, size, some
 
 app = typer.Typer(no_args_is_help=True)
 

@@ -335,6 +335,10 @@ def refresh(name: str) -> Call:
     return Call("POST", f"{_index(name)}/_refresh", patience_s=_FLUSH_PATIENCE_S)
 
 
+def small_search(name: str) -> Call:
+    return Call("GET", f"{_index(name)}/_search", {"size": "0", "terminate_after": "1", "request_cache": "false"})
+
+
 def count(name: str) -> Call:
     return Call("GET", f"{_index(name)}/_count", patience_s=_FLUSH_PATIENCE_S)
 

@@ -113,6 +113,9 @@ class Engine(Protocol):
         If we do not know the node's address, as for a spare node, another node asks it for us.
         """
 
+    async def search_through(self, node: str, index: str) -> None:
+        """Send this node the smallest search: it ends at the first document of each shard, and returns none."""
+
     async def snapshot_runs(self) -> bool:
         """Return whether a snapshot is under way."""
 

@@ -156,6 +156,9 @@ class RestEngine(Engine):
             return error.status in _STATUS_OK
         return True
 
+    async def search_through(self, node: str, index: str) -> None:
+        await self._transport.ask_node(node, calls.small_search(index), timeout_s=_ANSWERS_WITHIN_S)
+
     async def cluster_uuid(self) -> str | None:
         """Return the engine's own id of the cluster, None if no node says it."""
         return await self._transport.identity.cluster_uuid()

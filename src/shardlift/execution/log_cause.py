@@ -10,6 +10,9 @@ _CALL = re.compile(r"\s+(at |\.\.\. )")  # the rest of a stack trace
 _HARMLESS = re.compile(r"\]?\[(INFO|DEBUG|TRACE|WARN) *\]|^(WARNING|warning):")
 # The first pattern that fits some line counts.
 _CAUSES = (
+    re.compile(
+        r"((?:Unrecognized|Improperly specified) (?:VM )?option.*)"
+    ),  # Java goes on with errors that say nothing
     re.compile(r"^\s*Caused by: (.+)"),
     re.compile(r"^(?:[\w.$]+Exception: )*([\w.$]+(?:Exception|Error): .+)"),
     re.compile(r"(.*(?:ERROR|[Ee]rror|fatal).*)"),

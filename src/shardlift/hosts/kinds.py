@@ -12,7 +12,7 @@ class Kind:
 
     `owned`: Shardlift creates and deletes such clusters, with up to `nodes_max` nodes. It only adopts all others.
     `real`: they have engines and data. `canary`: by default, the first node waits for approval. `sited`: only servers
-    in their network reach the hosts.
+    in their network reach the hosts. `by_hand`: only people can work on the hosts.
     """
 
     owned: bool = False
@@ -20,12 +20,13 @@ class Kind:
     real: bool = True
     canary: bool = False
     sited: bool = False
+    by_hand: bool = False
 
 
 KINDS = {
     "local": Kind(owned=True, nodes_max=200),
     "sim": Kind(owned=True, nodes_max=1000, real=False),
-    ADOPTED: Kind(canary=True),
+    ADOPTED: Kind(canary=True, by_hand=True),
     SSH: Kind(canary=True, sited=True),
 }
 OWNED = tuple(name for name, kind in KINDS.items() if kind.owned)

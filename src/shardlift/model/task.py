@@ -57,6 +57,8 @@ class StepStatus(StrEnum):
 
 WORK_DONE_AT = "work_done_at"
 """Key in `progress` and `evidence` of the last sub-step: since when it only waits for the task to end (ISO time)."""
+APPROVED_AT = "approved_at"
+"""The same for the sub-step in which a canary has waited: when that wait ended."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +98,12 @@ class StepRow:
         """Return when the work was done, None before that. The last sub-step ends later, together with the task."""
         done_at = self.progress.get(WORK_DONE_AT) or self.evidence.get(WORK_DONE_AT)
         return datetime.fromisoformat(str(done_at)) if done_at else self.end
+
+    @property
+    def approved_at(self) -> datetime | None:
+        """Return when its wait for an approval ended. None without such a wait, or while it lasts."""
+        approved_at = self.progress.get(APPROVED_AT) or self.evidence.get(APPROVED_AT)
+        return datetime.fromisoformat(str(approved_at)) if approved_at else None
 
 
 @dataclass(frozen=True)
@@ -179,6 +187,11 @@ class Task:
         if self.at_rest and self.paused:
             return self.between_nodes or paused(self.id)
         return self.between_nodes or next((waits for row in self.steps if (waits := row.waits)), None)
+
+    @cached_property
+    def begun_at(self) -> datetime | None:
+        """Return when the first node began. That can be days after `created_at`."""
+        return min((row.begin for row in self.steps if row.begin is not None), default=None)
 
     @property
     def moved_at(self) -> datetime:

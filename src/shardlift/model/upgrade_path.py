@@ -53,7 +53,8 @@ class UpgradePath:
 
     `waits`: why the next hop has not begun, or the present one has failed; None while a task runs. `look_at`: when
     Shardlift checks again whether the next hop may begin. `reindex`: Shardlift may rebuild indices between two hops, if
-    they are too old for the next one.
+    they are too old for the next one. Before its first hop, it waits until the path with the id `after` has succeeded,
+    and takes a `snapshot`.
     """
 
     id: str
@@ -71,6 +72,9 @@ class UpgradePath:
     waits: Wait | None = None
     look_at: datetime | None = None
     reindex: bool = False
+    snapshot: bool = False
+    batch_size: int = 1
+    after: str | None = None
 
     @property
     def waiting_for(self) -> str | None:

@@ -33,6 +33,10 @@ class WaitKind(StrEnum):
         return cls.OTHER
 
 
+FOR_PEOPLE = frozenset({WaitKind.APPROVAL, WaitKind.HOST, WaitKind.PAUSE, WaitKind.HOP_BLOCKED, WaitKind.HOP_FAILED})
+"""The waits that never end by themselves."""
+
+
 class WaitAction(StrEnum):
     """What a person can do about a wait."""
 

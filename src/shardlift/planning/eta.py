@@ -16,13 +16,14 @@ from __future__ import annotations
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from statistics import fmean
 
 from shardlift.model.plan import NodePlan
 from shardlift.model.sub_step import AT_ONCE, SubStep
 from shardlift.model.task import StepRow, StepStatus, Task
+from shardlift.model.wait import WaitKind
 from shardlift.planning.final_balancing import worth_waiting
 
 _DRAIN, _HOLD, _SHUTDOWN = SubStep.DATA_MIGRATION, SubStep.ALLOCATION_HOLD, SubStep.NODE_SHUTDOWN
@@ -43,11 +44,15 @@ _FOUR_OF_FIVE = 1.64
 
 @dataclass(frozen=True, slots=True)
 class Eta:
-    """The estimated seconds until the end, and the range that should be right in four of five cases."""
+    """The estimated seconds until the end, and the range that should be right in four of five cases.
+
+    `batches_s`: the work that is left in each batch of the plan.
+    """
 
     left_s: float
     low_s: float
     high_s: float
+    batches_s: tuple[float, ...] = field(default=(), compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,17 +94,10 @@ def eta(task: Task, now: datetime) -> Eta | None:
         return None
     took = _measured(task)
     paces = _Paces(_seconds_per(_work_moved, task.steps), _seconds_per(_copies_moved, task.steps))
-    plans = {node.name: node for node in task.plan.nodes}
-    batches = {node.name: number for number, batch in enumerate(task.plan.batches) for node in batch}
-    parts = [_final_balancing(task, took.get(_DRAIN), paces, now)]
-    at_once: dict[tuple[int, int], list[_Part | None]] = defaultdict(list)
-    for row in (row for row in task.steps if row.status is not StepStatus.SUCCESS and not row.work_done):
-        here = at_once[batches[row.node], row.order] if row.order in AT_ONCE else parts
-        here.extend(_parts(row, plans[row.node], took, paces, now))
-    if None in parts or any(None in some for some in at_once.values()):
+    balancing, batches = _final_balancing(task, took.get(_DRAIN), paces, now), _left_of_batches(task, took, paces, now)
+    if balancing is None or batches is None:
         return None
-    known = [part for part in parts if part is not None]
-    known += [max((one for one in some if one), key=lambda part: part.left_s) for some in at_once.values()]
+    known = [balancing, *(part for parts in batches for part in parts)]
     left_s = sum(part.left_s for part in known)
     variance = sum(part.deviation_s**2 for part in known)
     # An error of the mean repeats on every remaining node.
@@ -109,7 +107,36 @@ def eta(task: Task, now: datetime) -> Eta | None:
     overdue_s = sum(part.overdue_s for part in known)
     held_s = max((task.hold_until - now).total_seconds(), 0.0) if task.hold_until else 0.0
     # A sub-step that is overdue may take as long again.
-    return Eta(held_s + left_s, held_s + max(left_s - off_s, 0.0), held_s + left_s + off_s + overdue_s)
+    low_s, high_s = max(left_s - off_s, 0.0), left_s + off_s + overdue_s
+    batches_s = tuple(sum(part.left_s for part in parts) for parts in batches)
+    return Eta(held_s + left_s, held_s + low_s, held_s + high_s, batches_s)
+
+
+def _left_of_batches(task: Task, took: Mapping[int, _Took], paces: _Paces, now: datetime) -> list[list[_Part]] | None:
+    """Return the remaining work of each batch. None if any of it is unknown."""
+    batches = []
+    for batch in task.plan.batches:
+        parts: list[_Part] = []
+        at_once: dict[int, list[_Part]] = defaultdict(list)
+        for plan in batch:
+            for row in task.steps_of(plan.name):
+                if row.status is StepStatus.SUCCESS or row.work_done:
+                    continue
+                for part in _parts(_without_people(row), plan, took, paces, now):
+                    if part is None:
+                        return None
+                    (at_once[row.order] if row.order in AT_ONCE else parts).append(part)
+        batches.append([*parts, *(max(some, key=lambda part: part.left_s) for some in at_once.values())])
+    return batches
+
+
+def _without_people(row: StepRow) -> StepRow:
+    """Return the row as if it had begun with the approval for which it has waited."""
+    if row.order != _REJOIN:
+        return row
+    if row.waits is not None and row.waits.kind is WaitKind.APPROVAL:
+        return replace(row, status=StepStatus.WAITING)
+    return row if row.approved_at is None else replace(row, begin=row.approved_at)
 
 
 def _parts(
@@ -205,8 +232,8 @@ def _balancing_takes(task: Task, drain: _Took, paces: _Paces) -> tuple[float, fl
 def _measured(task: Task) -> Mapping[int, _Took]:
     """Return the times by order.
 
-    Some rows count only if there are no others: those tried more than once, a canary that waited for people, and a last
-    sub-step that evacuated a spare node.
+    Some rows count only if there are no others: those tried more than once, the return of a canary, and a last sub-step
+    that evacuated a spare node. After a retry, a row that may have waited for it does not count at all.
     """
     odd_ones = {(node.name, _REJOIN) for node in task.plan.nodes if node.canary}
     odd_ones |= {(node.name, _LAST) for node in task.plan.nodes if node.empties_spare}
@@ -216,8 +243,10 @@ def _measured(task: Task) -> Mapping[int, _Took]:
     for row in task.steps:
         if row.status is not StepStatus.SUCCESS or row.begin is None or row.end is None:
             continue
+        if row.attempts > 1 and task.execute_times > 1:
+            continue
         seen = other if row.attempts > 1 or (row.node, row.order) in odd_ones else clean
-        seen[row.order].append(_spent_s(row))
+        seen[row.order].append(_spent_s(_without_people(row)))
         if row.order == _DRAIN and row.node in firsts:
             seen[_SPARE_BOOT].append(_spare_boot_s(row))
         if row.order == _HOLD:

@@ -28,6 +28,7 @@ from shardlift.planning.recovery_rate import Load
 from shardlift.planning.rules.rule_input import blocks, put_index
 from shardlift.planning.versions import cannot_open, oldest_index
 from shardlift.printed import request
+from shardlift.readable import size
 
 # Documents a second. The least is not low, because clients may have to wait until they can write again.
 RATE_FIRST, RATE_LEAST, RATE_MOST = 4_000, 1_000, 1_000_000
@@ -159,7 +160,7 @@ def _has_writers(body: IndexBody) -> bool:
 
 def _size_bytes(seen: Observation, index: str) -> int | None:
     sizes = [copy.size_bytes for copy in seen.shards if copy.index == index and copy.node is not None]
-    return None if None in sizes or not sizes else sum(size or 0 for size in sizes)
+    return None if None in sizes or not sizes else sum(one or 0 for one in sizes)
 
 
 def _problems(seen: Observation, index: IndexSeen, body: IndexBody, oldest: NodeSeen) -> Iterator[Finding]:
@@ -200,7 +201,7 @@ def _state(seen: Observation, index: IndexSeen) -> Iterator[tuple[str, str, str]
     if size_bytes is not None and free_bytes is not None and size_bytes > free_bytes:
         yield (
             "the disks have no room for a second one",
-            f"it has {size_bytes} bytes, and {free_bytes} are free below the low watermark",
+            f"it has {size(size_bytes)}, and {size(free_bytes)} are free below the low watermark",
             "free disk space, or add a data node",
         )
 

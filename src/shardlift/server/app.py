@@ -13,6 +13,7 @@ from starlette.middleware import Middleware
 from starlette.routing import BaseRoute
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from shardlift.cache import Cache
 from shardlift.clock import Clock
 from shardlift.errors import ShardliftError
 from shardlift.server import metrics, native
@@ -26,7 +27,8 @@ from shardlift.server.css.pages import DetailPages
 from shardlift.server.docs import CSS_ERRORS, NATIVE_ERRORS, install_docs
 from shardlift.server.errors import ApiError
 from shardlift.server.waiting import Waiting
-from shardlift.server.web import pages
+from shardlift.server.web import errors as page_errors
+from shardlift.server.web import routes as page_routes
 from shardlift.server.web.live import Renderings
 from shardlift.server.web.visitors import PageError
 
@@ -36,6 +38,7 @@ if TYPE_CHECKING:
 CSS_ROUTERS = (css_clusters.router, css_upgrades.router, css_moves.router, css_snapshots.router)
 # More than anybody has, and far fewer than the server's connections.
 _PAGES_MAX = 500
+_REMEMBERED = 200
 _POLL = re.compile(r"/v1\.0/(?P<project_id>[^/]+)/clusters/(?P<cluster_id>[^/]+)/upgrade/detail")
 
 
@@ -48,10 +51,11 @@ def create_app(service: Service, *, clock: Clock | None = None) -> FastAPI:
     app.router.routes.extend(_routes())
     install_docs(app)
     app.state.pages = Waiting(_PAGES_MAX, "pages of this person")
-    app.state.is_page, app.state.error_page = pages.is_page, pages.error_page
+    app.state.is_page, app.state.error_page = page_errors.is_page, page_errors.error_page
     app.add_exception_handler(PageError, _page_error)
     app.state.detail_pages = DetailPages(service)
     app.state.renderings = Renderings()
+    app.state.jobs, app.state.drafts = Cache(_REMEMBERED), Cache(_REMEMBERED)  # of `web.routes.jobs` and `adding`
     app.user_middleware.append(Middleware(Polls))  # the innermost
     return app
 
@@ -65,7 +69,7 @@ def _routes() -> tuple[BaseRoute, ...]:
     for name in native.PARTS:
         router.include_router(import_module(name).router, responses=NATIVE_ERRORS)
     router.include_router(metrics.router)
-    router.include_router(pages.router)
+    router.include_router(page_routes.router)
     return tuple(router.routes)
 
 
@@ -100,4 +104,4 @@ class Polls:
 
 async def _page_error(request: Request, error: Exception) -> Response:
     assert isinstance(error, PageError)
-    return pages.error_page(request, error, error.status)
+    return page_errors.error_page(request, error, error.status)

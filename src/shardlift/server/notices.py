@@ -20,11 +20,11 @@ import structlog
 
 from shardlift.errors import NotFoundError, ShardliftError
 from shardlift.model import Cluster, StepStatus, Task, TaskStatus, WaitKind
+from shardlift.model.wait import FOR_PEOPLE
 from shardlift.printed import command, printable
 from shardlift.reading import content_of, text_of
 from shardlift.server.apprise_channel import open_receivers, send
 from shardlift.server.traces import send_trace, traces_wanted
-from shardlift.server.web.task_view import FOR_PEOPLE
 from shardlift.service.service import Service
 from shardlift.settings import Settings
 from shardlift.store.notices import NoticeRow, NoticeStore

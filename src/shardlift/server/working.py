@@ -23,6 +23,7 @@ from shardlift.server import http_server
 from shardlift.server.audit_export import AuditExport
 from shardlift.server.backends import open_home_service
 from shardlift.server.notices import Notices
+from shardlift.service.courses import Recorder
 from shardlift.service.service import Service
 from shardlift.settings import Settings
 from shardlift.store.history import forget_before, give_space_back
@@ -66,13 +67,14 @@ async def _end_history(service: Service) -> None:
 
 
 def _for_site(service: Service, site: str | None) -> _Work:
-    """Begin next hops, take automatic snapshots, and finish the indices of killed processes."""
+    """Begin next hops, take automatic snapshots, finish the indices of killed processes, and record courses."""
     return _only_here(
         service,
         f"site {site}",
         lambda: service.upgrade_paths.run(site=site),
         lambda: service.snapshots.run(site),
         lambda: service.rebuilder.run(site),
+        lambda: Recorder(service.store, service.monitor, service.clock, site).run(),
     )
 
 

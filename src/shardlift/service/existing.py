@@ -23,6 +23,7 @@ from shardlift.model import (
 )
 from shardlift.planning.allocation.limits import zone_attribute
 from shardlift.planning.dry_run import plan_and_forecast
+from shardlift.planning.guess import guess_s
 from shardlift.planning.new_indices import new_indices_findings
 from shardlift.planning.recovery_rate import RECOVERY_LIMIT
 from shardlift.planning.rules.rule_input import RuleInput
@@ -32,10 +33,7 @@ from shardlift.service.aside import aside
 from shardlift.service.looks import observe
 from shardlift.service.requests import CheckReport
 
-_NODE_LOW_S, _NODE_HIGH_S = 60, 240  # from the stop of a node until its shards are back, without what it must copy
-_COPY_LOW, _COPY_HIGH = 1.0, 2.5  # times the time that the recovery limit allows
 _NODE_GONE = {"NODE_LEFT", "NODE_RESTARTING"}  # why a copy is unassigned
-_RECOVERY_DEFAULT_BYTES = 40 * 2**20
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,7 +146,5 @@ def instance_type_of(seen: NodeSeen) -> InstanceType:
 
 def _duration_s(seen: Observation, forecast: Forecast) -> tuple[float, float]:
     """Return a range for the whole upgrade: each node's restart, and the copies at the engine's recovery limit."""
-    limit = size_bytes(seen.settings.effective(RECOVERY_LIMIT) or "") or _RECOVERY_DEFAULT_BYTES
-    copying_s = forecast.size_bytes / limit
-    batches = max((node.batch for node in forecast.nodes), default=0)
-    return batches * _NODE_LOW_S + copying_s * _COPY_LOW, batches * _NODE_HIGH_S + copying_s * _COPY_HIGH
+    limit = size_bytes(seen.settings.effective(RECOVERY_LIMIT) or "")
+    return guess_s(max((node.batch for node in forecast.nodes), default=0), forecast.size_bytes, limit)

@@ -1,123 +1,138 @@
-"""What the page shows of a running cluster: health, copies, and how fast it answers. Read only while somebody looks."""
+"""How clusters are now: health, nodes, and how fast they answer. However many look, a cluster has little work."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from dataclasses import dataclass
-from datetime import datetime
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
+from typing import Any, TypeVar
+
+import structlog
 
 from shardlift.cache import Cache
 from shardlift.clock import Clock
 from shardlift.errors import ShardliftError
 from shardlift.execution.backend import Backend
-from shardlift.model import Cluster, HealthSeen, NodeSeen, ShardCopy
+from shardlift.model import Cluster, Health, HealthSeen, NodeSeen, ShardCopy
+from shardlift.model.course import Served
 
-_FRESH_S = 10.0
+T = TypeVar("T")
+
+FRESH_S, OLD_S = 10.0, 60.0
 _PATIENCE_S = 2.0  # a page does not wait longer for a cluster
+_ANSWER_S = 25.0  # a cluster that takes longer counts as silent
 _REST = 9  # for each second of reading, this many pass before the next one
-_CLUSTERS_KEPT = 500
+_AT_ONCE = 100
+_KEPT = 20_000
+_LEVEL = timedelta(minutes=10)
+_SPANS_MAX = 120
 
-
-@dataclass(frozen=True, slots=True)
-class Speed:
-    """What clients noticed in a span of time. Times are means in milliseconds, None without any request."""
-
-    search_ms: float | None
-    write_ms: float | None
-    rejected: int
+_log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """A cluster at one moment. `health` is None if it did not answer, and `problem` says why.
+    """A cluster at one moment. Without `health`, `problem` says why it has not answered `since` then.
 
-    `now`: since the reading before. `before`: on average since the nodes started, at the first reading of this cluster.
+    Without both, Shardlift is still asking. `load`: since the reading before. `lost`: of each index, the shards without
+    a copy that serves; only for a red cluster.
     """
 
     at: datetime
     health: HealthSeen | None = None
     nodes: tuple[NodeSeen, ...] = ()
-    copies: tuple[ShardCopy, ...] = ()
     problem: str = ""
-    now: Speed | None = None
-    before: Speed | None = None
-
-    @property
-    def lost(self) -> int:
-        """Return how many shards have no copy that serves."""
-        served: dict[tuple[str, int], bool] = {}
-        for copy in self.copies:
-            served[copy.group] = served.get(copy.group, False) or copy.serving
-        return sum(not serves for serves in served.values())
+    since: datetime | None = None
+    load: Served | None = None
+    lost: Mapping[str, int] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
-class _Watched:
-    """The newest reading of a cluster, when the next one may begin, and the one that is under way."""
+class _Kept:
+    """The newest answer to a question, when it was asked, the time of the next one, and the one that is under way."""
 
-    reading: Reading
-    next_s: float = 0.0
+    value: Any = None
+    asked_s: float = 0.0
+    rest_s: float = 0.0
     work: asyncio.Task[None] | None = None
 
 
 class Monitor:
-    """Reads clusters for all people who look at them. More people cost a cluster nothing more."""
+    """Reads clusters for all people who look at them, and for the courses of tasks."""
 
     def __init__(self, backend: Backend, clock: Clock) -> None:
         self._backend = backend
         self._clock = clock
-        self._watched: Cache[str, _Watched] = Cache(_CLUSTERS_KEPT)
+        self._kept: Cache[object, _Kept] = Cache(_KEPT)
+        self._spans: Cache[str, deque[tuple[datetime, Served]]] = Cache(_KEPT)
+        self._turns = asyncio.Semaphore(_AT_ONCE)
 
-    async def read(self, cluster: Cluster) -> Reading:
-        """Return a reading that is some seconds old. If the cluster answers slowly, return the one before."""
-        watched = self._watched.get(cluster.id)
-        if watched is None:
-            watched = _Watched(Reading(self._clock.now(), problem="it has not answered yet"))
-            self._watched.put(cluster.id, watched)
-        if watched.work is None and self._clock.elapsed_s() >= watched.next_s:
-            watched.work = asyncio.create_task(self._refresh(cluster, watched))
-        if watched.work is not None:
-            await asyncio.wait({watched.work}, timeout=_PATIENCE_S)
-        return watched.reading
+    async def read(self, cluster: Cluster, *, fresh_s: float = FRESH_S, patience_s: float = _PATIENCE_S) -> Reading:
+        """Return a reading that is about `fresh_s` old. An answer that is a minute old does not count any more."""
+        found = await self.kept(cluster.id, lambda last: self._look(cluster, last), fresh_s, patience_s)
+        return found or Reading(self._clock.now())
 
-    async def _refresh(self, cluster: Cluster, watched: _Watched) -> None:
-        begun_s = self._clock.elapsed_s()
-        try:
-            watched.reading = await self._look(cluster, watched.reading)
-        finally:
-            took_s = self._clock.elapsed_s() - begun_s
-            watched.next_s = begun_s + took_s + max(_FRESH_S, _REST * took_s)
-            watched.work = None
+    def level(self, cluster_id: str, until: datetime) -> Served | None:
+        """Return the load of the ten minutes up to then, as far as this process has seen them."""
+        loads = [load for at, load in self._spans.get(cluster_id) or () if until - _LEVEL < at <= until]
+        return sum(loads, Served()) if loads else None
 
-    async def _look(self, cluster: Cluster, last: Reading) -> Reading:
+    async def kept(
+        self, key: object, ask: Callable[[T | None], Awaitable[T]], fresh_s: float, patience_s: float = _PATIENCE_S
+    ) -> T | None:
+        """Return the answer of `ask`, which gets its own last one. None while there is no current answer.
+
+        All callers with this key share it for `fresh_s`, and for longer if it takes long.
+        """
+        kept = self._kept.get(key)
+        if kept is None:
+            self._kept.put(key, kept := _Kept(asked_s=-float("inf")))
+        if kept.work is None and self._clock.elapsed_s() >= kept.asked_s + max(fresh_s, kept.rest_s):
+            kept.work = asyncio.create_task(self._ask(kept, ask))
+        if kept.work is not None:
+            await asyncio.wait({kept.work}, timeout=patience_s)
+        found: T | None = kept.value
+        return found if self._clock.elapsed_s() - kept.asked_s <= max(OLD_S, 2 * fresh_s) else None
+
+    async def _ask(self, kept: _Kept, ask: Callable[[Any], Awaitable[object]]) -> None:
+        async with self._turns:
+            begun_s = self._clock.elapsed_s()
+            try:
+                kept.value = await ask(kept.value)
+            except ShardliftError:
+                kept.value = None
+            except Exception:  # noqa: BLE001  (nobody awaits this task)
+                kept.value = None
+                _log.exception("cluster_not_read")
+            finally:
+                rest_s = (1 + _REST) * (self._clock.elapsed_s() - begun_s)
+                kept.asked_s, kept.rest_s, kept.work = begun_s, min(rest_s, OLD_S / 2), None
+
+    async def _look(self, cluster: Cluster, last: Reading | None) -> Reading:
         at = self._clock.now()
         try:
-            engine = self._backend.engine(cluster)
-        except ShardliftError as error:  # its nodes run on another machine
-            return Reading(at, problem=error.message)
-        try:
-            health, nodes, copies = await engine.health(), await engine.nodes_with_load(), await engine.shards()
-        except ShardliftError as error:
-            return Reading(at, problem=error.message, before=last.before)
-        finally:
-            await engine.close()
-        before = last.before or _speed((), nodes)
-        now = None if last.health is None else _speed(last.nodes, nodes)
-        return Reading(at, health, nodes, copies, now=now, before=before)
+            async with asyncio.timeout(_ANSWER_S), self._backend.engine(cluster) as engine:
+                health, nodes = await engine.health(), await engine.nodes_with_load()
+                lost = _lost(await engine.shards()) if health.status is Health.RED else {}
+        except (ShardliftError, TimeoutError) as error:
+            problem = error.message if isinstance(error, ShardliftError) else f"no answer within {_ANSWER_S:.0f} s"
+            return Reading(at, problem=problem, since=(last and last.since) or at)
+        reading = Reading(at, health, nodes, lost=lost)
+        if last is None or last.health is None or (at - last.at).total_seconds() > 2 * OLD_S:
+            return reading
+        load, spans = (
+            Served.between(last.nodes, nodes, last.at),
+            self._spans.get(cluster.id) or deque(maxlen=_SPANS_MAX),
+        )
+        spans.append((at, load))
+        self._spans.put(cluster.id, spans)
+        return replace(reading, load=load)
 
 
-def _speed(earlier: Sequence[NodeSeen], later: Sequence[NodeSeen]) -> Speed:
-    """Return the speed between two readings. The counts of a node begin anew when it restarts."""
-    processes = {node.ephemeral_id: node for node in earlier}
-    sums = dict.fromkeys(("search_total", "search_time_ms", "write_total", "write_time_ms", "rejected_total"), 0)
-    for node in later:
-        same = processes.get(node.ephemeral_id)
-        for name in sums:
-            sums[name] += (getattr(node, name) or 0) - ((getattr(same, name) or 0) if same is not None else 0)
-
-    def mean(kind: str) -> float | None:
-        count = sums[f"{kind}_total"]
-        return sums[f"{kind}_time_ms"] / count if count > 0 else None
-
-    return Speed(mean("search"), mean("write"), max(sums["rejected_total"], 0))
+def _lost(copies: tuple[ShardCopy, ...]) -> dict[str, int]:
+    lost: dict[str, int] = {}
+    for index, _ in sorted({copy.group for copy in copies} - {copy.group for copy in copies if copy.serving}):
+        lost[index] = lost.get(index, 0) + 1
+    return lost

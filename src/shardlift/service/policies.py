@@ -77,7 +77,7 @@ def _number(name: str, value: object) -> float:
         raise wrong_value(error, name, value) from None
     if limit < 0 or (name == "rejections" and limit != math.floor(limit)):
         wanted = "a whole number" if name == "rejections" else "a number"
-        raise UsageError(f"{name} is {wanted}", field=name, value=value, remedy=f"give {wanted}, 0 or more")
+        raise UsageError(f"{name} cannot be {value}", field=name, value=value, remedy=f"give {wanted}, 0 or more")
     return limit
 
 

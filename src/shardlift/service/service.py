@@ -61,6 +61,7 @@ from shardlift.service.node_work import NodeWork
 from shardlift.service.operations import Operation, Operations, Progress
 from shardlift.service.presence import Presences
 from shardlift.service.reindexing import IndexRebuilder
+from shardlift.service.repairs import Repairs
 from shardlift.service.requests import (
     CheckReport,
     CreateCluster,
@@ -87,7 +88,7 @@ from shardlift.store.keys import KeyStore
 from shardlift.store.leases import Leases
 from shardlift.store.sessions import SessionStore
 from shardlift.store.snapshots import SnapshotStore
-from shardlift.store.store import Store, require_free, require_idle
+from shardlift.store.store import Store, require_available, require_free, require_idle
 
 _WAIT_MAX_S = 60.0
 _WISHES = {
@@ -136,12 +137,14 @@ class Service:
         )
         self.adoption = Adoption(self.store, backend, kept.encryption, clock, settings)
         self.rebuilder = IndexRebuilder(self.store, backend, clock, self.operations, self._maker.owned)
+        self.snapshots = Snapshots(SnapshotStore(database), self.store, backend, clock, self._maker.owned)
         self.upgrade_paths = UpgradePaths(
-            self.store, backend, clock, self._submit, self._control.abort, rebuilder=self.rebuilder
-        )
+            self.store, backend, clock, self._submit, self._control.abort, rebuilder=self.rebuilder,
+            snapshots=self.snapshots,
+        )  # fmt: skip
         self.spare_hosts = SpareHosts(self.store, backend, kept.encryption, self._maker.owned)
         self._node_work = NodeWork(self.store, backend, settings, clock, self.adoption, self.spare_hosts, self._submit)
-        self.snapshots = Snapshots(SnapshotStore(database), self.store, backend, clock, self._maker.owned)
+        self.repairs = Repairs(self.store, backend, self._maker.owned)
 
     def runner(self, **more: Any) -> Runner:
         """Return what runs the tasks of this service. `more`: options of `Runner`."""
@@ -304,6 +307,7 @@ class Service:
         A rehearsal brings the image to the hosts, and removes it again.
         """
         cluster = await self.adoption.refreshed(await self.cluster(request.cluster_id, project_id), keep=False)
+        require_available(cluster.name, cluster.status)
         image, intent = self.backend.target(cluster, request.image), upgrade_intent(cluster, request)
         if not intent.rehearse:
             with self.activities.recording(cluster.id):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from enum import IntEnum
 
@@ -16,6 +16,9 @@ from shardlift.store.sessions import SessionRow, SessionStore
 LINK_S = 600
 SHARE_S = 7 * 86_400
 _SESSION_S = 12 * 3600
+_RENEW_S = 3600
+_OF_GUESTS = ("share", "wall", "guest", "screen")
+_SESSIONS = {"link": "session", "share": "guest", "wall": "screen"}  # by the kind of their link
 _ROWS_MAX, _ROWS_OF_ONE = 10_000, 500
 _PERSON_MAX = 64
 
@@ -26,6 +29,7 @@ class Role(IntEnum):
     VIEWER = 1
     OPERATOR = 2
     ADMINISTRATOR = 3
+    OWNER = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +41,19 @@ class Person:
     project_id: str | None
     key: str = ""
 
+    @property
+    def guest(self) -> Person:
+        """Return who comes with a link that this person has shared."""
+        return replace(self, name=f"guest of {self.name}"[:_PERSON_MAX], role=Role.VIEWER)
+
+
+@dataclass(frozen=True, slots=True)
+class Opened:
+    """A new session. `lasts`: it is that of a wall, so it shall outlive the browser."""
+
+    token: str
+    lasts: bool
+
 
 class Sessions:
     """Sessions and links. Only their digests are stored, so nobody can read a token from the database."""
@@ -45,26 +62,34 @@ class Sessions:
         self._store = store
         self._clock = clock
 
-    async def link(self, person: Person, *, shared: bool = False) -> str:
+    async def link(self, person: Person, *, shared: bool = False, wall: bool = False) -> str:
         """Return the token of a link that signs a person in: once within ten minutes, or `shared`, for a week.
 
-        Everybody who has a shared link can use it, so it only lets them look.
+        Everybody who has a shared link can use it, so it only lets them look. `wall`: its sessions last while they are
+        in use, and a week longer.
         """
         if shared and person.role is not Role.VIEWER:
             raise UsageError("a shared link is only for looking", remedy="share it for the role viewer")
         note("page.share" if shared else "page.link", subject=person.name)
-        return await self._add(person, "share" if shared else "link", SHARE_S if shared else LINK_S)
+        kind = ("wall" if wall else "share") if shared else "link"
+        return await self._add(person, kind, SHARE_S if shared else LINK_S)
 
-    async def open(self, link: str) -> str:
-        """Return the token of a new session for this link. Raises NotFoundError if the link no longer works."""
+    async def is_shared(self, link: str) -> bool:
+        """Return whether the link works, and is for guests."""
+        row = await self._store.find(token_digest(link), self._clock.now())
+        return row is not None and row.kind in {"share", "wall"}
+
+    async def open(self, link: str) -> Opened:
+        """Return a new session for this link. Raises NotFoundError if the link no longer works."""
         digest = token_digest(link)
         row = await self._store.find(digest, self._clock.now())
-        works = row is not None and (row.kind == "share" or (row.kind == "link" and await self._store.remove(digest)))
+        works = row is not None and row.kind in _SESSIONS and (row.kind != "link" or await self._store.remove(digest))
         if row is None or not works:
             raise NotFoundError(
                 "this link does not work any more", remedy="run `shardlift open` for a new one, or ask who sent it"
             )
-        return await self.begin(_person(row))
+        lasts = row.kind == "wall"
+        return Opened(await self._add(_person(row), _SESSIONS[row.kind], SHARE_S if lasts else _SESSION_S), lasts)
 
     async def begin(self, person: Person) -> str:
         """Return the token of a new session."""
@@ -72,8 +97,18 @@ class Sessions:
 
     async def find(self, token: str) -> Person | None:
         """Return who is signed in with this token."""
-        row = await self._store.find(token_digest(token), self._clock.now())
-        return None if row is None or row.kind != "session" else _person(row)
+        now = self._clock.now()
+        row = await self._store.find(token_digest(token), now)
+        if row is None or row.kind not in _SESSIONS.values():
+            return None
+        if row.kind == "screen" and (row.until - now).total_seconds() < SHARE_S - _RENEW_S:
+            await self._store.prolong(row.token_sha256, now + timedelta(seconds=SHARE_S))
+        return _person(row)
+
+    async def end_shared(self, person: Person) -> None:
+        """End the links that were shared with the person's key, and their sessions. Administrators end those of all."""
+        note("page.unshare", subject=person.name)
+        await self._store.remove_all(_OF_GUESTS, None if person.role >= Role.ADMINISTRATOR else person.key)
 
     async def end(self, token: str) -> None:
         await self._store.remove(token_digest(token))

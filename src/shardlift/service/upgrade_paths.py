@@ -31,6 +31,7 @@ from shardlift.model import (
     UpgradePathStatus,
     Wait,
     WaitKind,
+    next_opening,
 )
 from shardlift.planning.dry_run import plan_and_forecast
 from shardlift.planning.later_hops import foreseen
@@ -41,11 +42,13 @@ from shardlift.service.aside import aside
 from shardlift.service.audit import note
 from shardlift.service.checking import look
 from shardlift.service.operations import Operation
+from shardlift.service.path_starts import its_turn, snapshot_wait
 from shardlift.service.reindexing import IndexRebuilder
 from shardlift.service.requests import CheckReport, HopReport, Intent, UpgradePathReport, UpgradeRequest
+from shardlift.service.snapshots import Snapshots
 from shardlift.service.upgrade_types import require_hands
 from shardlift.store.database import StoreError
-from shardlift.store.store import Store
+from shardlift.store.store import Store, require_free
 from shardlift.store.upgrade_paths import UpgradePathDue, UpgradePathStore
 
 _log = structlog.get_logger(__name__)
@@ -65,8 +68,9 @@ class UpgradePaths:
     """The upgrade paths of all clusters. `submit` checks a task and stores it; `abort` ends a task."""
 
     def __init__(
-        self, store: Store, backend: Backend, clock: Clock, submit: Submit, abort: Abort, *, rebuilder: IndexRebuilder
-    ) -> None:
+        self, store: Store, backend: Backend, clock: Clock, submit: Submit, abort: Abort, *, rebuilder: IndexRebuilder,
+        snapshots: Snapshots,
+    ) -> None:  # fmt: skip
         self._store = store
         self._routes = UpgradePathStore(store.database)
         self._backend = backend
@@ -74,6 +78,7 @@ class UpgradePaths:
         self._submit = submit
         self._abort = abort
         self._rebuilder = rebuilder
+        self._snapshots = snapshots
         self._rebuilding: dict[str, Operation] = {}
 
     # finding one
@@ -147,28 +152,58 @@ class UpgradePaths:
                 report.blocking,
                 remedy="; ".join(dict.fromkeys(finding.remedy for finding in report.blocking)),
             )
-        upgrade_path = UpgradePath(
+        upgrade_path = replace(self._new(cluster, request, [hop.hop.image for hop in report.hops]), reindex=reindex)
+
+        async def keep(task: Task) -> None:
+            first = replace(upgrade_path.hops[0], task_id=task.id)
+            await self._routes.add(replace(upgrade_path, hops=(first, *upgrade_path.hops[1:])), first=task)
+
+        await self._submit(cluster, report.hops[0].hop.image, upgrade_intent(cluster, request), keep)
+        note("route.begin")
+        return await self.newest(cluster)
+
+    async def queue(self, requests: Sequence[UpgradeRequest], *, snapshot: bool = False, reindex: bool = False) -> None:
+        """Store a path for each request, or for none. Each begins when the one before it has succeeded.
+
+        Shardlift checks a cluster when its turn comes. `snapshot`: it first takes one, and waits until it is complete.
+        """
+        paths: list[UpgradePath] = []
+        before: Cluster | None = None
+        for request in requests:
+            cluster = await self._store.cluster(request.cluster_id)
+            note("route.begin", project_id=cluster.project_id, cluster_id=cluster.id)
+            require_hands(cluster, self._backend.hosts(cluster), request.policy, request.strategy or cluster.strategy)
+            require_free(cluster)
+            await self.require_none(cluster)
+            new = self._new(cluster, request, self.way(cluster, request))
+            new = replace(new, snapshot=snapshot, reindex=reindex, batch_size=request.batch_size)
+            paths.append(new if before is None else replace(new, after=paths[-1].id, waits=its_turn(before)))
+            before = cluster
+        await self._routes.add(*paths)
+
+    def _new(self, cluster: Cluster, request: UpgradeRequest, images: Sequence[Image]) -> UpgradePath:
+        return UpgradePath(
             id=str(uuid.uuid4()),
             cluster_id=cluster.id,
             project_id=cluster.project_id,
             status=UpgradePathStatus.RUNNING,
-            hops=tuple(Hop(hop.hop.image.id) for hop in report.hops),
+            hops=tuple(Hop(image.id) for image in images),
             strategy=request.strategy,
             agency=request.agency,
             backup_check=request.backup_check,
             load_check=request.load_check,
             policy=request.policy,
             created_at=self._clock.now(),
-            reindex=reindex,
         )
 
-        async def keep(task: Task) -> None:
-            first = replace(upgrade_path.hops[0], task_id=task.id)
-            await self._routes.add(replace(upgrade_path, hops=(first, *upgrade_path.hops[1:])), task)
+    async def allow_rebuilds(self, cluster: Cluster) -> None:
+        """Let the running path rebuild the indices that its next hop cannot open, and then go on."""
+        note("route.reindex", project_id=cluster.project_id, cluster_id=cluster.id)
+        await self._routes.allow_rebuilds(await self._running(cluster))
 
-        await self._submit(cluster, report.hops[0].hop.image, upgrade_intent(cluster, request), keep)
-        note("route.begin")
-        return await self.newest(cluster)
+    async def running(self) -> dict[str, UpgradePath]:
+        """Return the RUNNING path of each cluster that has one, by the cluster's id."""
+        return {one.cluster_id: one for one in await self._routes.running()}
 
     async def require_none(self, cluster: Cluster) -> None:
         """Raises BusyError while the cluster is on an upgrade path."""
@@ -280,7 +315,9 @@ class UpgradePaths:
 
     async def _lead(self, due: UpgradePathDue) -> None:
         upgrade_path = due.upgrade_path
-        if due.status is TaskStatus.RUNNING:
+        if upgrade_path.after is not None:
+            await self._follow(upgrade_path, upgrade_path.after)
+        elif due.status is TaskStatus.RUNNING:
             if upgrade_path.waits is not None:  # its task was retried
                 await self._routes.wait(upgrade_path.id, None, None)
         elif upgrade_path.begun == len(upgrade_path.hops) and due.status is TaskStatus.SUCCESS:
@@ -291,6 +328,16 @@ class UpgradePaths:
             await self._wait(due, _failed(upgrade_path, due.fail_message))
         else:
             await self._next(due)
+
+    async def _follow(self, upgrade_path: UpgradePath, after: str) -> None:
+        """Begin after a success, and end after an abort. A path that has only left the queue hands on its place."""
+        before = await self._routes.get(after)
+        if before is not None and before.status is UpgradePathStatus.RUNNING:
+            await self._routes.wait(upgrade_path.id, its_turn(await self._store.cluster(before.cluster_id)), None)
+        elif before is not None and (before.status is UpgradePathStatus.SUCCESS or not before.begun):
+            await self._routes.follow(upgrade_path.id, before.after)
+        else:
+            await self._end(upgrade_path, UpgradePathStatus.ABORTED)
 
     async def _end(self, upgrade_path: UpgradePath, status: UpgradePathStatus) -> None:
         await self._routes.end(upgrade_path.id, status, self._clock.now())
@@ -304,7 +351,7 @@ class UpgradePaths:
         async def keep(task: Task) -> None:
             await self._routes.go_on(upgrade_path.id, position, task)
 
-        if await self._rebuilds(due, cluster, image):
+        if await self._saves(due, cluster, image) or await self._rebuilds(due, cluster, image):
             return
         try:
             task = await self._submit(cluster, image, upgrade_intent(cluster, upgrade_path), keep)
@@ -323,6 +370,20 @@ class UpgradePaths:
             await self._wait(due, Wait(kind, reason, evidence))
             return
         _log.info("upgrade path goes on", upgrade_path=upgrade_path.id, hop=position + 1, task=task.id)
+
+    async def _saves(self, due: UpgradePathDue, cluster: Cluster, image: Image) -> bool:
+        """Return whether the path waits for its snapshot."""
+        if due.upgrade_path.begun or not due.upgrade_path.snapshot:
+            return False
+        now = self._clock.now()
+        if (opens := next_opening(due.upgrade_path.policy.windows, now)) > now:  # a snapshot of today would be old then
+            reason = f"its maintenance window, which opens at {opens:%Y-%m-%d %H:%M} UTC; then it takes its snapshot"
+            await self._wait(due, Wait(WaitKind.OTHER, reason), (opens - now).total_seconds())
+            return True
+        waits = await snapshot_wait(self._snapshots, cluster, due.upgrade_path, image.reference)
+        if waits is not None:
+            await self._wait(due, waits, _LOOK_S if waits.kind is WaitKind.OTHER else _AGAIN_S)
+        return waits is not None
 
     async def _begin_rebuilds(self, due: UpgradePathDue, cluster: Cluster, image: Image) -> bool:
         """Begin to rebuild the indices that the image cannot open. False if Shardlift can rebuild none of them."""
@@ -394,7 +455,7 @@ def upgrade_intent(cluster: Cluster, asked: UpgradeRequest | UpgradePath) -> Int
         agency=asked.agency,
         backup_check=asked.backup_check,
         load_check=asked.load_check,
-        batch_size=asked.batch_size if isinstance(asked, UpgradeRequest) else 1,
+        batch_size=asked.batch_size,
         needs_batches=isinstance(asked, UpgradeRequest) and asked.needs_batches,
         policy=asked.policy,
         rehearse=asked.rehearse if isinstance(asked, UpgradeRequest) else None,

@@ -96,6 +96,10 @@ class SimEngine(Engine):
             return False  # the protocol has no errors here
         return answer
 
+    async def search_through(self, node: str, index: str) -> None:
+        if not await self.answers(node):
+            raise EngineError(f"{node} does not answer a search in {index}")
+
     async def snapshot_runs(self) -> bool:
         async with self._call("snapshot_runs") as world:
             return bool(world.snapshotting)

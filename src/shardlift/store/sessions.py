@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import asdict, dataclass
 from datetime import datetime
 
-from sqlalchemy import delete, func, insert, or_, select
+from sqlalchemy import delete, func, insert, or_, select, update
 
 from shardlift.store.codec import from_row
 from shardlift.store.database import Database
@@ -14,8 +15,9 @@ from shardlift.store.tables import access_key, session
 
 @dataclass(frozen=True, slots=True)
 class SessionRow:
-    """A session, or a link that opens one. `kind`: session, link (works once) or share (works until it ends).
+    """A session, or a link that opens one. By `kind`, a link (works once) opens a session.
 
+    A share opens those of a guest, and a wall those of a screen; both work until they end.
     `project_id`: None for all projects. `key_sha256`: digest of the access key's token with which the session ends.
     """
 
@@ -65,6 +67,16 @@ class SessionStore:
         async with self._database.read() as connection:
             row = (await connection.execute(query)).one_or_none()
         return None if row is None else from_row(SessionRow, row)
+
+    async def prolong(self, token_sha256: str, until: datetime) -> None:
+        async with self._database.write() as connection:
+            await connection.execute(update(session).where(session.c.token_sha256 == token_sha256).values(until=until))
+
+    async def remove_all(self, kinds: Collection[str], key_sha256: str | None) -> None:
+        """Delete the rows of these kinds that belong to this key. None: to any."""
+        of_key = () if key_sha256 is None else (session.c.key_sha256 == key_sha256,)
+        async with self._database.write() as connection:
+            await connection.execute(delete(session).where(session.c.kind.in_(kinds), *of_key))
 
     async def remove(self, token_sha256: str) -> bool:
         """Delete the row, and return whether it was there. Of two requests at once, only one gets True."""

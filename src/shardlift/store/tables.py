@@ -298,6 +298,8 @@ route = Table(
     Column("ended_at", UtcTime),
     Column("waiting_for", Text),
     Column("look_at", UtcTime),
+    # It begins once this other one has succeeded. No foreign key: if that one is gone, this one ends.
+    Column("after", String(36)),
     Index(
         "uq_route_running",
         "cluster_id",
@@ -351,6 +353,14 @@ setting_change = Table(
     Column("ours", Text, nullable=False),
     Column("restored", Boolean, nullable=False),
     Column("note", Text, nullable=False),
+)
+
+# A `model.course.Course` as JSON.
+course = Table(
+    "course",
+    metadata,
+    Column("task_id", ForeignKey("task.id", ondelete="CASCADE"), primary_key=True),
+    Column("content", Text, nullable=False),
 )
 
 recovery = Table(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 from contextlib import suppress
 
 from shardlift.errors import EngineError, HookError
@@ -25,6 +26,7 @@ from shardlift.model import (
     WaitKind,
     paused,
 )
+from shardlift.model.task import APPROVED_AT
 from shardlift.planning.rules.unassigned import unexplained_unassigned
 from shardlift.printed import command
 
@@ -46,11 +48,14 @@ async def cluster_rejoin(ctx: StepContext) -> Outcome:
     member = await _joined(ctx)
     notes = list(await ctx.undo_log.restore(key=ALLOCATION_ENABLE))
     await ctx.undo_log.restore(kind=VOTING)
+    waited: dict[str, object] = {}
     if ctx.plan.canary:
         await _approved(ctx, member)
+        waited[APPROVED_AT] = ctx.clock.now().isoformat()  # the time before it says nothing about later nodes
+        await ctx.report(waited)
     # Shards can only recover on the node without its exclusions: by id, and for a canary by name too.
     notes += [*await ctx.undo_log.restore(key=EXCLUDE_ID), *await ctx.undo_log.restore(key=EXCLUDE_NAME)]
-    status = await _stable(ctx)
+    status = await _stable(ctx, waited)
     await ctx.count_recoveries()
     # Clients come last. Before that, the node would answer from copies that are still recovering.
     hook_answer = await _return_clients(ctx)
@@ -63,6 +68,7 @@ async def cluster_rejoin(ctx: StepContext) -> Outcome:
             "version": str(member.version),
             "ephemeral_id": member.ephemeral_id,
             "status": str(status),
+            **waited,
             **({"hook_said": hook_answer} if hook_answer else {}),
         },
     )
@@ -157,8 +163,8 @@ async def _require_as_planned(ctx: StepContext, seen: NodeSeen) -> None:
         )
 
 
-async def _stable(ctx: StepContext) -> Health:
-    """Wait for green, or for yellow if mixed versions explain every unassigned copy.
+async def _stable(ctx: StepContext, progress: Mapping[str, object]) -> Health:
+    """Wait for green, or for yellow if mixed versions explain every unassigned copy. Each report has `progress`, too.
 
     Raises StepFailedError after `rejoin_timeout_s` in which nothing has moved.
     """
@@ -203,7 +209,7 @@ async def _stable(ctx: StepContext) -> Health:
                 why = f"{health.initializing} copies initializing, {health.relocating} relocating"
                 await moving.look(health)
             await ctx.report(
-                {"waiting_for": f"the cluster to become stable: {why}", "shards_left": health.initializing}
+                {**progress, "waiting_for": f"the cluster to become stable: {why}", "shards_left": health.initializing}
             )
         except EngineError as error:
             why = error.message

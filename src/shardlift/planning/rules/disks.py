@@ -21,6 +21,7 @@ from shardlift.model import (
 from shardlift.planning.allocation.limits import words, zone_attribute
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.zones import held_settings
+from shardlift.readable import size
 
 # CSS asks for 20 % of the disk to stay free while one node's data sits on the others; also below the engines' own low
 # watermark of 85 %.
@@ -60,7 +61,7 @@ def empty_disk_room(rule_input: RuleInput) -> Iterator[Finding]:
             reason="the disk has no room for the copies of this node"
             if host is not None
             else "the disk has no room for the old data of this node and for new copies",
-            evidence=f"{needed} bytes are needed, and {free} are free on {host.name if host else 'its disk'}",
+            evidence=f"{size(needed)} are needed, and {size(free)} are free on {host.name if host else 'its disk'}",
             remedy="choose a host with a larger disk" if host else "evacuate it first: leave out --no-migrate-data",
         )
 
@@ -114,7 +115,7 @@ def _pool(node: NodeSeen, attribute: str, forced: Collection[str]) -> object:
 
 def _too_full(rule_input: RuleInput, node: NodeSeen, pool: _Pool) -> str | None:
     sizes = [_size(rule_input.seen, copy) for copy in rule_input.seen.copies_on(node.name)]
-    known = [size for size in sizes if size is not None]
+    known = [one for one in sizes if one is not None]
     # A copy of unknown size is somewhere in what the disk holds.
     need = sum(known) if len(known) == len(sizes) else max(node.disk_used_bytes or 0, sum(known))
     total = pool.total - (node.disk_total_bytes or 0)
@@ -122,12 +123,12 @@ def _too_full(rule_input: RuleInput, node: NodeSeen, pool: _Pool) -> str | None:
     if not total:
         return None  # the dry run finds out whether the only node of a tier can be evacuated
     if used / total > _DISK_USED_MAX:
-        return f"{used / total:.0%} of {total} bytes would be used, the limit is {_DISK_USED_MAX:.0%}"
+        return f"{used / total:.0%} of {size(total)} would be used, the limit is {_DISK_USED_MAX:.0%}"
     largest = max(known, default=0)
     room = next((free for free, name in pool.roomiest if name != node.name), 0)
     if largest <= room:
         return None
-    return f"its largest shard has {largest} bytes, and no other node has more than {room} bytes free"
+    return f"its largest shard has {size(largest)}, and no other node has more than {size(room)} free"
 
 
 def _size(seen: Observation, copy: ShardCopy) -> int | None:
@@ -161,7 +162,11 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
             reason="the node takes no replicas: its disk is above the low watermark"
             if free is not None and needed is not None
             else "the node may take no replicas: its disk usage is unknown",
-            evidence=f"{free} of {total} bytes are free, {WATERMARK_LOW} is {watermark_low(settings)}",
+            evidence=f"{_room(free, total)}, {WATERMARK_LOW} is {watermark_low(settings)}",
             remedy="DELETE indices that nobody needs, or add a data node; "
             f"if the disk is large enough, raise {WATERMARK_LOW} and the watermarks above it (PUT _cluster/settings)",
         )
+
+
+def _room(free: int | None, total: int | None) -> str:
+    return "the node reports no sizes" if free is None or total is None else f"{size(free)} of {size(total)} are free"

@@ -9,9 +9,12 @@ from shardlift.server.auth.callers import Rights
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import SignedIn
+from shardlift.server.page_address import page_address
 from shardlift.service.sessions import Person, Role
 
 router = APIRouter(prefix="/api/v1/page-links", tags=["native"])
+
+_ROLES = {Rights.PROJECT: Role.OPERATOR, Rights.ADMINISTRATOR: Role.ADMINISTRATOR, Rights.OWNER: Role.OWNER}
 
 
 class PageLinkBody(BaseModel):
@@ -25,14 +28,17 @@ class PageLinkBody(BaseModel):
 
 class PageLink(BaseModel):
     url: str = Field(description="It signs a person in: once, within ten minutes. A shared link works for a week")
+    only_here: bool = Field(default=False, description="Whether a shared link works only on the server's own machine")
 
 
 @router.post("", summary="Makes a link that opens the page", status_code=201, openapi_extra=body_of(PageLinkBody))
 async def make_page_link(request: Request, caller: SignedIn) -> PageLink:
     """The link has the rights of the key that asks for it. A shared link only lets people look."""
     body = native_parsed(PageLinkBody, caller.body)
-    role = Role.VIEWER if body.shared else Role.ADMINISTRATOR if caller.rights > Rights.PROJECT else Role.OPERATOR
     project_id = None if caller.rights > Rights.PROJECT else caller.project_id
-    person = Person(body.person or "someone", role, project_id, caller.token)
-    link = await caller.service.sessions.link(person, shared=body.shared)
-    return PageLink(url=str(request.url_for("enter", link=link)))
+    person = Person(body.person or "someone", _ROLES[caller.rights], project_id, caller.token)
+    link = await caller.service.sessions.link(person.guest if body.shared else person, shared=body.shared)
+    base, only_here = page_address(request)
+    if not body.shared:  # who asks can reach this server where they have asked
+        base, only_here = str(request.base_url).rstrip("/"), False
+    return PageLink(url=f"{base}/enter/{link}", only_here=only_here)

@@ -1,54 +1,105 @@
-"""The event streams of open pages. All people with the same rights share one rendering, and each event as bytes.
+"""Pages that stay current. All people with the same rights share one rendering, and each event as bytes.
 
-So a hundred open pages cost little more than one: every few seconds, each stream writes the same bytes.
+So a hundred open pages cost little more than one. An event has only the lines of the page that are new.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TypeVar, cast
 from weakref import WeakValueDictionary
 
 import structlog
+from fastapi import APIRouter, Depends
 from fastapi.sse import format_sse_event
+from starlette.responses import RedirectResponse, Response
 
 from shardlift.cache import Cache
 from shardlift.errors import ShardliftError
+from shardlift.server.native.events import EventStream
+from shardlift.server.waiting import Waiting
+from shardlift.server.web.render import Shown, page
+from shardlift.server.web.visitors import Visit, Visitor
 
 _log = structlog.get_logger(__name__)
 
-PACE_S = 6.0  # between two events; the page says after 15 s that it has no connection
-_STREAM_MAX = 720  # events, so an hour; then the browser connects again
-_CHECK = 12  # events between two looks whether the person is still signed in
+Render = Callable[[], Awaitable[Shown]]
+Route = TypeVar("Route", bound=Callable[..., Awaitable[Response]])
+
+LIVE = "/live"
+_PACE_S, _SLOW_PACE_S, _FEW = 2.0, 6.0, 10  # between two events; the page says after 15 s that it has no connection
+_REST = 20  # for each second of rendering, this many pass before the next one
+_SHARED_S = 1.5
+_STREAM_S, _CHECK_S = 3600.0, 60.0  # then the browser connects again; between two looks whether a person is signed in
 _KEPT = 200
 _BEAT = format_sse_event(event="beat", data_str="")
 SIGNED_OUT = format_sse_event(event="signed-out", data_str="")
 
 
+def live_route(router: APIRouter, path: str, events: str = "") -> Callable[[Route], Route]:
+    """Add a route that answers with `live_page`, and the route of its events. `events`: if that has another path."""
+
+    def add(route: Route) -> Route:
+        router.get(f"{LIVE}{events or path}", dependencies=[Depends(_place)], name=f"{route.__name__}_events")(route)
+        return router.get(path)(route)
+
+    return add
+
+
+async def _place(visit: Visit) -> AsyncIterator[None]:
+    """Count the open page among those of its person. All who have the same shared link are one person."""
+    with cast("Waiting", visit.request.app.state.pages).slot(f"{visit.person.project_id} {visit.person.name}"):
+        yield
+
+
+async def live_page(visit: Visitor, render: Render, events: str = "") -> Response:
+    """Return the page, or its events. `render` may only use the role and the project of the person."""
+    renderings, path = cast("Renderings", visit.request.app.state.renderings), visit.request.scope["path"]
+    query = f"?{visit.request.url.query}" if visit.request.url.query else ""
+    address = f"{LIVE}{events or path.removeprefix(LIVE)}{query}"
+    key = f"{visit.person.project_id} {visit.person.role} {address}"
+    first = await renderings.get(key, render)
+    if path.startswith(LIVE):
+        return EventStream(renderings.stream(key, first, render, visit.is_signed_in))
+    return RedirectResponse(first.shown.go, 303) if first.shown.go else page(visit, first.shown, live=address)
+
+
 @dataclass(frozen=True, slots=True)
 class Rendered:
-    """The regions of a page at one moment. `since`: the events that lead here from earlier moments, by their mark.
+    """A page as it was at `begun_s`. `events`: those that lead here from earlier renderings, by their `begun_s`."""
 
-    `view`: what the regions were made from.
-    """
-
-    mark: str
-    regions: Mapping[str, str]
-    view: Any = field(default=None, compare=False)
-    since: dict[str, bytes] = field(default_factory=dict, compare=False)
+    shown: Shown
+    begun_s: float
+    events: dict[float, bytes] = field(default_factory=dict)
 
     def event_after(self, before: Rendered | None) -> bytes:
         """Return the event for a page that shows `before`; None for one that shows something unknown."""
-        known = "" if before is None else before.mark
-        if known not in self.since:
-            old: Mapping[str, str] = {} if before is None else before.regions
-            changed = {name: text for name, text in self.regions.items() if old.get(name) != text}
-            data = json.dumps(changed, separators=(",", ":"), ensure_ascii=False)
-            self.since[known] = format_sse_event(event="parts", data_str=data, id=self.mark) if changed else _BEAT
-        return self.since[known]
+        known, shown = -1 if before is None else before.begun_s, self.shown
+        if before is not None and before.shown == shown:
+            return _BEAT
+        if known not in self.events:
+            lines = patch([] if before is None else before.shown.main.split("\n"), shown.main.split("\n"))
+            news = {"title": shown.title, "icon": shown.icon, "go": shown.go, "lines": lines}
+            data = json.dumps(news, separators=(",", ":"), ensure_ascii=False)
+            self.events[known] = format_sse_event(event="news", data_str=data)
+        return self.events[known]
+
+
+def patch(old: Sequence[str], new: Sequence[str]) -> list[str | list[int]]:
+    """Return the new lines. For a run of old ones, it has their first position and their number."""
+    places = {line: at for at, line in reversed(list(enumerate(old)))}
+    result: list[str | list[int]] = []
+    for line in new:
+        run = result[-1] if result else None
+        if isinstance(run, list) and sum(run) < len(old) and old[sum(run)] == line:
+            run[1] += 1
+        else:
+            result.append([places[line], 1] if line in places else line)
+    return result
 
 
 class Renderings:
@@ -58,39 +109,42 @@ class Renderings:
         self._newest: Cache[str, Rendered] = Cache(_KEPT)
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._channels: dict[str, _Channel] = {}
+        self._changed_s = 0.0
 
-    async def get(
-        self, key: str, mark: str, render: Callable[[], Awaitable[tuple[Mapping[str, str], Any]]]
-    ) -> Rendered:
-        """Return the rendering with this mark. `render` makes its regions and its view if it is missing."""
-        turn = self._turns.setdefault(key, asyncio.Lock())
-        async with turn:
+    def changed(self) -> None:
+        """Note that a person has changed something. Their next page must show it."""
+        self._changed_s = time.monotonic()
+
+    async def get(self, key: str, render: Render) -> Rendered:
+        """Return a rendering that is a moment old."""
+        since_s = max(time.monotonic() - _SHARED_S, self._changed_s)
+        async with self._turns.setdefault(key, asyncio.Lock()):
             known = self._newest.get(key)
-            if known is None or known.mark != mark:
-                regions, view = await render()
-                known = Rendered(mark, regions, view)
-                self._newest.put(key, known)
+            if known is None or known.begun_s < since_s:
+                begun_s = time.monotonic()
+                self._newest.put(key, known := Rendered(await render(), begun_s))
             return known
 
     async def stream(
-        self, key: str, have: str, render: Callable[[], Awaitable[Rendered]], signed_in: Callable[[], Awaitable[bool]]
+        self, key: str, first: Rendered, render: Render, signed_in: Callable[[], Awaitable[bool]]
     ) -> AsyncIterator[bytes]:
-        """Yield the changes of a page, and a beat if there are none. `have`: the mark of what the page shows."""
+        """Yield the whole page, then its changes, and a beat if there are none."""
         channel = self._channels.get(key)
         if channel is None:
-            channel = self._channels[key] = _Channel(render)
+            channel = self._channels[key] = _Channel(lambda: self.get(key, render))
         channel.people += 1
         try:
-            shown: Rendered | None = None
-            for number in range(_STREAM_MAX):
-                now = await channel.next() if number or channel.last is None else channel.last
-                if now is None or (number % _CHECK == _CHECK - 1 and not await signed_in()):
+            shown, checked_s = first, first.begun_s
+            yield first.event_after(None)
+            while shown.begun_s < first.begun_s + _STREAM_S:
+                now, due = await channel.next(), time.monotonic() > checked_s + _CHECK_S
+                if now is None or (due and not await signed_in()):
                     yield SIGNED_OUT
                     return
-                if shown is None and now.mark == have:
+                checked_s = time.monotonic() if due else checked_s
+                if now.begun_s >= shown.begun_s:
+                    yield now.event_after(shown)
                     shown = now
-                yield _BEAT if shown is now else now.event_after(shown)
-                shown = now
         finally:
             channel.people -= 1
             if not channel.people:
@@ -99,11 +153,10 @@ class Renderings:
 
 
 class _Channel:
-    """Renders one page every few seconds, while anybody looks. The first person need not wait."""
+    """Renders one page every few seconds, while anybody looks."""
 
     def __init__(self, render: Callable[[], Awaitable[Rendered]]) -> None:
         self.people = 0
-        self.last: Rendered | None = None
         self._render = render
         self._newest: asyncio.Future[Rendered | None] = asyncio.get_running_loop().create_future()
         self._work = asyncio.create_task(self._run())
@@ -113,7 +166,12 @@ class _Channel:
         return await asyncio.shield(self._newest)
 
     async def _run(self) -> None:
+        took_s = 0.0
         while True:  # until nobody looks
+            await asyncio.sleep(
+                min(max(_PACE_S, _REST * took_s), _SLOW_PACE_S) if self.people <= _FEW else _SLOW_PACE_S
+            )
+            begun_s = time.monotonic()
             try:
                 now: Rendered | None = await self._render()
             except ShardliftError:
@@ -121,10 +179,9 @@ class _Channel:
             except Exception:  # noqa: BLE001  (nobody awaits this task: the pages load again, and show the error)
                 _log.exception("page_not_rendered")
                 now = None
+            took_s = time.monotonic() - begun_s
             newest, self._newest = self._newest, asyncio.get_running_loop().create_future()
-            self.last = now
             newest.set_result(now)
-            await asyncio.sleep(PACE_S)
 
     def close(self) -> None:
         self._work.cancel()

@@ -10,12 +10,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cache
 from typing import TYPE_CHECKING, Annotated, cast
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, urlsplit
 
 from fastapi import Depends, Request
-from starlette.responses import Response
+from starlette.responses import RedirectResponse, Response
 
-from shardlift.errors import ShardliftError
+from shardlift.errors import ShardliftError, UsageError
+from shardlift.model import Cluster, Task
 from shardlift.server.auth.callers import limits_of, read_body
 from shardlift.server.auth.limits import ThrottledError
 from shardlift.service.audit import current_act
@@ -24,7 +25,8 @@ from shardlift.service.sessions import Person, Role
 if TYPE_CHECKING:
     from shardlift.service.service import Service
 
-_FIELDS_MAX = 200
+_FIELDS_MAX = 5000  # a group has one for each cluster
+_YEAR_S = 365 * 86_400
 
 
 class PageError(ShardliftError):
@@ -64,11 +66,29 @@ class Visitor:
         return await self.service.sessions.find(self.request.cookies[cookie_name(self.request)]) is not None
 
     def require(self, role: Role) -> None:
-        if not self.may(role):
+        if self.may(role):
+            return
+        if self.person.role is Role.VIEWER:
             raise ForbiddenError(
                 f"{self.person.name} may only look here",
                 remedy="ask an administrator for the role operator, or sign in with a token of the project",
             )
+        raise ForbiddenError(
+            f"only {'the owner of the home' if role is Role.OWNER else 'an administrator'} may do this",
+            remedy="run `shardlift open` on the machine of the server, as the user who runs it",
+        )
+
+    @property
+    def acts(self) -> bool:
+        """Return whether the person may do more than look."""
+        return self.may(Role.OPERATOR)
+
+    async def cluster(self, ref: str) -> Cluster:
+        """Return a cluster that the person may see. Raises NotFoundError."""
+        return await self.service.cluster(ref, self.person.project_id)
+
+    async def task(self, task_id: str) -> Task:
+        return await self.service.task(task_id, self.person.project_id)
 
 
 def cookie_name(request: Request) -> str:
@@ -76,9 +96,22 @@ def cookie_name(request: Request) -> str:
     return f"shardlift-{request.url.port or request.url.scheme}"
 
 
-def set_cookie(request: Request, answer: Response, token: str) -> None:
-    secure = request.url.scheme == "https"
-    answer.set_cookie(cookie_name(request), token, httponly=True, samesite="lax", secure=secure, path="/")
+def set_cookie(request: Request, answer: Response, token: str, *, lasts: bool = False) -> None:
+    """Let the browser keep the token until it is closed, or longer if the session `lasts`."""
+    secure, age_s = request.url.scheme == "https", _YEAR_S if lasts else None
+    answer.set_cookie(cookie_name(request), token, age_s, httponly=True, samesite="lax", secure=secure, path="/")
+
+
+def local(path: str) -> str:
+    """Return the path if it is one of this server. Others could lead people to a page that looks like ours."""
+    usable = path.startswith("/") and not path.startswith(("//", "/\\")) and path.isprintable()  # browsers skip tabs
+    return path if usable else "/"
+
+
+def done(visit: Visitor, there: str) -> Response:
+    """Lead to this page, which shows what the person has just changed."""
+    visit.request.app.state.renderings.changed()
+    return RedirectResponse(there, 303)
 
 
 def require_host(request: Request) -> None:
@@ -93,7 +126,8 @@ def require_host(request: Request) -> None:
         ipaddress.ip_address(name)
     except ValueError:  # it is no address, or malformed
         settings = service_of(request).settings
-        if name not in _own_names() | {settings.host.lower()} | settings.names_in("page_hosts"):
+        given = {settings.host.lower(), urlsplit(settings.page_url).hostname or "localhost"}
+        if name not in _own_names() | given | settings.names_in("page_hosts"):
             raise ForbiddenError(
                 f"this server does not know the host name {name!r}",
                 remedy="add it to SHARDLIFT_PAGE_HOSTS, or use the server's address",
@@ -134,7 +168,10 @@ async def visitor(request: Request) -> Visitor:
 async def read_form(request: Request) -> dict[str, str]:
     """Return the fields of a plain form. Of fields with the same name, the last one counts."""
     body = (await read_body(request)).decode("utf-8", "replace")
-    return dict(parse_qsl(body, keep_blank_values=True, max_num_fields=_FIELDS_MAX))
+    try:
+        return dict(parse_qsl(body, keep_blank_values=True, max_num_fields=_FIELDS_MAX))
+    except ValueError:
+        raise UsageError(f"the form has more than {_FIELDS_MAX} fields", remedy="choose fewer clusters") from None
 
 
 Visit = Annotated[Visitor, Depends(visitor)]

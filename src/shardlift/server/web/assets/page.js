@@ -2,103 +2,104 @@
 "use strict";
 
 const SILENT_MS = 15000; // then the page says that it may be old
+const FORMS = {
+  seconds: { hour: "2-digit", minute: "2-digit", second: "2-digit" },
+  clock: { hour: "2-digit", minute: "2-digit" },
+  day: { weekday: "long", hour: "2-digit", minute: "2-digit" },
+  "short-day": { weekday: "short", hour: "2-digit", minute: "2-digit" },
+  date: { day: "numeric", month: "short", year: "numeric", hour: "2-digit", minute: "2-digit" },
+};
 const live = document.body.dataset.live;
+const main = document.getElementById("main");
 const connection = document.getElementById("connection");
 let stream = null;
+let lines = []; // of the main part, as the server has sent it
 let heardAt = Date.now();
 let pause = 1000;
-const later = new Map(); // parts that a person was using when their news came
-let have = live ? new URL(live, location.href).searchParams.get("have") ?? "" : ""; // what this page shows
+
+// times
 
 function localTimes(root) {
-  if (new Date().getTimezoneOffset() === 0) return;
-  for (const one of root.querySelectorAll("time")) {
-    if (one.dataset.local) continue;
-    one.dataset.local = "yes";
-    const at = new Date(one.dateTime);
-    one.append(` (${at.toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" })})`);
+  for (const one of root.querySelectorAll("[data-at]")) {
+    one.textContent = new Date(one.dataset.at).toLocaleString("en-GB", FORMS[one.dataset.form]).replaceAll(",", "");
   }
-  document.getElementById("zone").textContent = ", and in brackets in your time zone";
 }
 
-function words(seconds) {
-  if (seconds < 60) return `${Math.max(0, Math.floor(seconds))} s`;
-  if (seconds < 3600) return `${Math.floor(seconds / 60)} min ${Math.floor(seconds % 60)} s`;
-  return `${Math.floor(seconds / 3600)} h ${Math.floor((seconds % 3600) / 60)} min`;
-}
-
-function tick() {
-  for (const one of document.querySelectorAll("[data-since]")) {
-    one.textContent = words((Date.now() - Date.parse(one.dataset.since)) / 1000);
-  }
-  for (const [id, html] of later) replace(id, html);
-  if (!live) return;
-  const silent = Date.now() - heardAt;
-  const stale = silent > SILENT_MS;
+function warnIfSilent() {
+  const silent = Math.floor((Date.now() - heardAt) / 1000);
+  const stale = silent * 1000 > SILENT_MS;
+  const text = `No connection for ${silent < 120 ? "some seconds" : `${Math.floor(silent / 60)} minutes`}. This page is old.`;
   document.body.classList.toggle("stale", stale);
-  if (stale) {
-    const text = `No connection for ${words(silent / 1000).replace(/ \d+ s$/, "")}. This page is old.`;
-    if (connection.textContent !== text) connection.textContent = text;
-  }
+  if (stale && connection.textContent !== text) connection.textContent = text;
   connection.hidden = !stale;
 }
 
-// Lines that the new timeline has no room for move to the list of earlier ones.
-function keepEarlier(old, fresh) {
-  const key = (line) => line.querySelector("time").dateTime + line.textContent;
-  const shown = new Set([...fresh.querySelectorAll("li")].map(key));
-  const lines = [...old.querySelectorAll("li")];
-  const gone = lines.filter((line) => !shown.has(key(line)));
-  if (!gone.length) return undefined;
-  if (gone.length === lines.length) return location.reload(); // there may be lines between the old and the new ones
-  const earlier = document.getElementById("earlier");
-  earlier.hidden = false;
-  earlier.querySelector("ol").prepend(...gone);
-  return undefined;
+// news
+
+// Make the old element like the fresh one. What a person has opened, typed, selected or scrolled stays.
+function adapt(old, fresh) {
+  if (old.nodeType !== Node.ELEMENT_NODE) {
+    if (old.data !== fresh.data) old.data = fresh.data;
+    return;
+  }
+  for (const { name } of [...old.attributes]) {
+    if (name !== "open" && !fresh.hasAttribute(name)) old.removeAttribute(name);
+  }
+  for (const { name, value } of fresh.attributes) {
+    if (name !== "open" && old.getAttribute(name) !== value) old.setAttribute(name, value);
+  }
+  adaptChildren(old, fresh);
 }
 
-// Replace one part of the page. What a person has opened stays open, and the focus stays where it is.
-function replace(id, html) {
-  const old = document.getElementById(id);
-  if (!old) return location.reload(); // a node that was not here before
-  const log = old.querySelector("ol");
-  const read = id === "timeline" && log && log.scrollTop > 0;
-  if (read || (old.contains(document.activeElement) && document.activeElement.tagName === "INPUT")) {
-    later.set(id, html);
-    return undefined;
-  }
-  later.delete(id);
-  const opened = [...old.querySelectorAll("details[open]")].map((one) => one.id);
-  const focus = old.contains(document.activeElement) ? document.activeElement.closest("[id]").id : "";
-  old.outerHTML = html;
-  const fresh = document.getElementById(id);
-  for (const one of opened) document.getElementById(one)?.setAttribute("open", "");
-  if (focus) (document.getElementById(focus)?.querySelector("button, summary") ?? fresh).focus();
-  localTimes(fresh);
-  if (id === "timeline") keepEarlier(old, fresh);
-  if (fresh.dataset.title) {
-    const said = fresh.querySelector("h1")?.textContent.trim() ?? fresh.dataset.title; // for screen readers
-    if (said !== old.querySelector("h1")?.textContent.trim()) {
-      document.getElementById(fresh.dataset.icon === "failed" ? "alarm" : "news").textContent = said;
+function adaptChildren(old, fresh) {
+  const key = (node) => `${node.nodeName} ${node.getAttribute?.("id") ?? ""}`;
+  let next = old.firstChild;
+  for (const one of [...fresh.childNodes]) {
+    let same = next;
+    if (one.getAttribute?.("id")) while (same && key(same) !== key(one)) same = same.nextSibling;
+    if (!same || key(same) !== key(one)) {
+      old.insertBefore(one, next);
+      continue;
     }
-    document.title = fresh.dataset.title;
-    document.getElementById("icon").href = `/icons/${fresh.dataset.icon}.svg`;
+    while (next !== same) { // these may come later; to move `same` itself would take its focus
+      const skipped = next;
+      next = next.nextSibling;
+      if (skipped.getAttribute?.("id")) old.append(skipped);
+      else skipped.remove();
+    }
+    next = same.nextSibling;
+    adapt(same, one);
   }
+  while (next) {
+    const gone = next;
+    next = next.nextSibling;
+    gone.remove();
+  }
+}
+
+function show(news) {
+  if (news.go) return location.replace(news.go);
+  lines = news.lines.flatMap((one) => (typeof one === "string" ? one : lines.slice(one[0], one[0] + one[1])));
+  const fresh = document.createElement("template");
+  fresh.innerHTML = lines.join("\n");
+  localTimes(fresh.content);
+  const headline = () => main.querySelector("h1")?.textContent ?? "";
+  const words = () => headline().replace(/\d+|about|less than a|minutes?|hours?|\s/g, "");
+  const before = words();
+  adaptChildren(main, fresh.content);
+  if (words() !== before) document.getElementById(news.icon === "bad" ? "alarm" : "news").textContent = headline();
+  document.title = news.title;
+  document.getElementById("icon").href = `/icons/${news.icon}.svg`;
   return undefined;
 }
 
 function connect() {
   if (!live || stream || document.hidden) return;
-  stream = new EventSource(live.replace(/have=[^&]*/, `have=${encodeURIComponent(have)}`));
-  const heard = () => { heardAt = Date.now(); pause = 1000; tick(); };
+  stream = new EventSource(live);
+  const heard = () => { heardAt = Date.now(); pause = 1000; warnIfSilent(); };
   stream.addEventListener("beat", heard);
-  stream.addEventListener("parts", (event) => {
-    heard();
-    have = event.lastEventId;
-    for (const [id, html] of Object.entries(JSON.parse(event.data))) replace(id, html);
-    tick();
-  });
-  stream.addEventListener("signed-out", () => location.reload());
+  stream.addEventListener("news", (event) => { show(JSON.parse(event.data)); heard(); });
+  stream.addEventListener("signed-out", () => { disconnect(); setTimeout(() => location.reload(), 1000); });
   stream.onerror = () => { // we connect again ourselves: browsers give up after some errors
     disconnect();
     setTimeout(connect, pause);
@@ -111,21 +112,64 @@ function disconnect() {
   stream = null;
 }
 
-document.addEventListener("visibilitychange", () => { // a hidden tab needs no news, and a browser has few connections
-  if (document.hidden) return disconnect();
-  tick();
-  connect();
-  return undefined;
-});
+// A hidden tab needs no news, and a browser has few connections.
+document.addEventListener("visibilitychange", () => (document.hidden ? disconnect() : connect()));
 window.addEventListener("pagehide", disconnect);
-window.addEventListener("pageshow", connect);
 window.addEventListener("online", connect);
-document.addEventListener("submit", (event) => { // a start can take a minute, and one click is enough
-  const button = event.target.querySelector("button");
-  setTimeout(() => { button.disabled = true; button.textContent += " ..."; });
+window.addEventListener("pageshow", () => {
+  for (const one of document.querySelectorAll("[data-sent]")) one.removeAttribute("data-sent");
+  connect();
+});
+
+// what people do
+
+document.addEventListener("submit", (event) => {
+  const token = event.target.elements.csrf;
+  if (token) token.value = document.body.dataset.csrf;
+  if (event.target.method !== "post") return;
+  if ("sent" in event.target.dataset) event.preventDefault(); // a check can take a minute, and one click is enough
+  event.target.dataset.sent = "";
+  event.submitter?.setAttribute("data-sent", "");
+});
+
+async function copy(button) {
+  const source = button.dataset.copy ? document.getElementById(button.dataset.copy) : button.parentNode.querySelector("code");
+  try {
+    await navigator.clipboard.writeText(source.textContent);
+  } catch { // browsers have a clipboard only for HTTPS and for this machine
+    getSelection().selectAllChildren(source);
+    document.execCommand("copy");
+  }
+  document.getElementById("news").textContent = "Copied";
+  button.dataset.copied = "";
+  setTimeout(() => delete button.dataset.copied, 2000);
+}
+
+document.addEventListener("click", (event) => {
+  const button = event.target.closest("[data-copy]");
+  if (button) copy(button);
+  for (const menu of document.querySelectorAll(".menu[open]")) if (!menu.contains(event.target)) menu.open = false;
+});
+
+document.addEventListener("keydown", (event) => {
+  const menu = document.querySelector(".menu[open]");
+  if (event.key !== "Escape" || !menu) return;
+  menu.open = false;
+  menu.querySelector("summary").focus();
+});
+
+document.addEventListener("change", async (event) => { // a chosen file goes into its text field
+  const [file] = event.target.dataset.into ? event.target.files : [];
+  if (!file) return;
+  const bytes = new Uint8Array(await file.arrayBuffer());
+  const text = new TextDecoder(bytes[0] === 0xff ? "utf-16le" : "utf-8").decode(bytes);
+  const der = () => `-----BEGIN CERTIFICATE-----\n${btoa(String.fromCharCode(...bytes))}\n-----END CERTIFICATE-----\n`;
+  document.getElementById(event.target.dataset.into).value = bytes[0] === 0x30 && !text.includes("-----") ? der() : text;
 });
 
 localTimes(document);
-setInterval(tick, 1000);
-tick();
+const zone = document.getElementById("zone");
+if (zone) zone.textContent = `your time zone, ${Intl.DateTimeFormat().resolvedOptions().timeZone}`;
+document.querySelector("[aria-invalid]")?.focus();
+if (live) setInterval(warnIfSilent, 1000);
 connect();

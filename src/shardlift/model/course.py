@@ -1,0 +1,115 @@
+"""The course of a task: how fast its cluster answered, and how many bytes had moved, over time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime
+
+from shardlift.model.observation import NodeSeen
+
+STEP_S = 15.0
+POINTS_MAX = 240
+
+
+@dataclass(frozen=True, slots=True)
+class Served:
+    """What the nodes have counted in a span of time: work on single shards, its time, and refused requests."""
+
+    searches: int = 0
+    search_time_ms: int = 0
+    writes: int = 0
+    write_time_ms: int = 0
+    refused: int = 0
+
+    def __add__(self, other: Served) -> Served:
+        return Served(*(mine + theirs for mine, theirs in zip(self._counts, other._counts, strict=True)))
+
+    @property
+    def _counts(self) -> tuple[int, ...]:
+        return self.searches, self.search_time_ms, self.writes, self.write_time_ms, self.refused
+
+    @property
+    def search_ms(self) -> float | None:
+        """Return the mean time of a search, None without any."""
+        return self.search_time_ms / self.searches if self.searches else None
+
+    @property
+    def write_ms(self) -> float | None:
+        return self.write_time_ms / self.writes if self.writes else None
+
+    @classmethod
+    def between(cls, earlier: Sequence[NodeSeen], later: Sequence[NodeSeen], since: datetime | None = None) -> Served:
+        """Return the load between two readings, of which the first was at `since`. Without it: since the nodes started.
+
+        The counts of a node begin anew when it restarts. An older process that the first reading lacks does not count.
+        """
+        processes = {node.ephemeral_id: _counted(node) for node in earlier if node.search_total is not None}
+        total = cls()
+        for node in later:
+            before = processes.get(node.ephemeral_id)
+            if before is None and (since is None or (node.started_at_ms or 0) >= since.timestamp() * 1000):
+                before = _NOTHING
+            if before is not None:
+                total += cls(*(max(now - then, 0) for now, then in zip(_counted(node), before, strict=True)))
+        return total
+
+
+_NOTHING = (0, 0, 0, 0, 0)
+
+
+def _counted(node: NodeSeen) -> tuple[int, ...]:
+    counts = node.search_total, node.search_time_ms, node.write_total, node.write_time_ms, node.rejected_total
+    return tuple(count or 0 for count in counts)
+
+
+@dataclass(frozen=True, slots=True)
+class Point:
+    """The time up to `at`. `load`: since the point before, None if nobody has seen it. `bytes_moved`: so far."""
+
+    at: datetime
+    load: Served | None
+    bytes_moved: int
+
+
+@dataclass(frozen=True, slots=True)
+class Course:
+    """`before`: the load before the first node began. `points`: at most one for each `step_s`.
+
+    A long task gets longer steps. `slowest` stays as it was measured: the point with the slowest searches.
+    """
+
+    before: Served | None = None
+    points: tuple[Point, ...] = ()
+    step_s: float = STEP_S
+    slowest: Point | None = None
+
+    def with_point(self, point: Point) -> Course:
+        """Return the course with a newer point."""
+        step_s, points = self.step_s, _joined((*self.points, point), self.step_s)
+        while len(points) > POINTS_MAX:
+            step_s *= 2
+            points = _joined(points, step_s)
+        slower = _search_ms(point) > _search_ms(self.slowest)
+        return replace(self, points=points, step_s=step_s, slowest=point if slower else self.slowest)
+
+    @property
+    def total(self) -> Served | None:
+        """Return the load of all points, None if nobody has seen any."""
+        loads = [point.load for point in self.points if point.load is not None]
+        return sum(loads, Served()) if loads else None
+
+
+def _search_ms(point: Point | None) -> float:
+    found = None if point is None or point.load is None else point.load.search_ms
+    return -1 if found is None else found
+
+
+def _joined(points: Iterable[Point], step_s: float) -> tuple[Point, ...]:
+    """Join the points that lie in the same step."""
+    steps: dict[float, Point] = {}
+    for point in points:
+        step = point.at.timestamp() // step_s
+        known = steps[step].load if step in steps else None
+        steps[step] = point if known is None else replace(point, load=known + (point.load or Served()))
+    return tuple(steps.values())

@@ -1,0 +1,67 @@
+"""What people have typed. An error stands beside its field, and the form keeps its values."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from shardlift.errors import RefusedError, ShardliftError, UsageError
+from shardlift.model import Finding, Policy
+from shardlift.server.audit import CODE
+from shardlift.server.errors import native_error
+from shardlift.server.web.views.history import LIMITS
+from shardlift.server.web.views.words import rich, sentence
+from shardlift.server.web.visitors import Visitor
+from shardlift.service.policies import policy_of
+
+
+@dataclass(slots=True)
+class Form:
+    """`errors`: by the name of their field. `problem`, `findings`: an error of no field. `status`: for HTTP."""
+
+    values: Mapping[str, str]
+    errors: dict[str, str] = field(default_factory=dict)
+    problem: str = ""
+    findings: tuple[Finding, ...] = ()
+    status: int = 200
+
+    def __getitem__(self, name: str) -> str:
+        return self.values.get(name, "").strip()
+
+    def refuse(self, visit: Visitor, error: ShardliftError, *names: str, **other: str) -> None:
+        """Show the error beside its field, if that is one of `names`. `other`: our names for those of the service."""
+        answer, theirs = native_error(error), (error.field or "").lstrip("-").replace("-", "_").lower()
+        self.status, visit.request.scope[CODE] = answer.row.status, answer.row.code
+        self.findings = error.findings if isinstance(error, RefusedError) else ()
+        message, remedy = str(answer.extra["message"]), "" if self.findings else answer.extra.get("remedy")
+        name = other.get(theirs, theirs if theirs in names else "")
+        message = message.removeprefix(f"{error.field}: ") if name else message
+        if name and message.startswith(f"{error.field} "):
+            message = f"it{message.removeprefix(str(error.field))}"
+        words = rich(f"{sentence(message)} {sentence(str(remedy)) if remedy else ''}".strip())
+        if name:
+            self.errors[name] = words
+        else:
+            self.problem = words
+
+    def require_name(self, name: str) -> None:
+        """Raise UsageError unless the person has typed this name."""
+        if self["confirm"] != name:
+            raise UsageError(f"the cluster is called {name}", field="confirm", remedy="type this name to confirm")
+
+    def require_sure(self) -> None:
+        """Raise UsageError unless the person has ticked that they mean it."""
+        if self["sure"] != "yes":
+            raise UsageError("this sets aside your own rules", field="sure", remedy="tick the box to confirm")
+
+    @property
+    def windows(self) -> list[str]:
+        return [one.strip() for one in self["window"].split(";") if one.strip()]
+
+    @property
+    def gates(self) -> dict[str, str]:
+        return {name: self[name] for name in LIMITS if self[name]}
+
+    def policy(self) -> Policy:
+        """Return the policy of the fields `canary`, `window`, and those of the limits. Raises UsageError."""
+        return policy_of(self["canary"] == "yes", self.gates, self.windows)

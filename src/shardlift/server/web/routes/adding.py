@@ -1,0 +1,184 @@
+"""The first visit, and each further cluster: a check by its URL, its adoption, or a simulated one to try."""
+
+from __future__ import annotations
+
+import base64
+import itertools
+import json
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any, cast
+
+from fastapi import APIRouter
+from starlette.responses import HTMLResponse, Response
+
+from shardlift.cache import Cache
+from shardlift.engine.roles import role_of
+from shardlift.errors import ShardliftError, UsageError, wrong_value
+from shardlift.model import Access, EngineKind, InstanceType, Simulation, SshLogin, Strategy
+from shardlift.model.values import WrongValueError, addresses
+from shardlift.pem import pem_of
+from shardlift.planning.allocation.limits import zone_attribute
+from shardlift.server.web import standings
+from shardlift.server.web.forms import Form
+from shardlift.server.web.render import page, shown
+from shardlift.server.web.routes.jobs import Job, follow
+from shardlift.server.web.views import verdict
+from shardlift.server.web.views.lead import Lead
+from shardlift.server.web.views.standing import Standing, State
+from shardlift.server.web.views.words import release, text
+from shardlift.server.web.visitors import Visit, Visitor, done
+from shardlift.service.existing import check_existing, cluster_of
+from shardlift.service.monitor import Reading
+from shardlift.service.profile import default_project
+from shardlift.service.requests import CreateCluster, NodeGroup
+from shardlift.service.sessions import Role
+
+router = APIRouter()
+
+_FIELDS = ("url", "name", "user", "password", "token", "ca", "client_cert", "fingerprint", "ssh_user", "sudo_password")
+_SECRETS = ("password", "token", "client_cert", "sudo_password")
+_DRAFT_S = 900.0
+# Six nodes in about three minutes.
+_TRIAL = Simulation(data_bytes=2**30, indices=6, speed=0.5)
+_TRIAL_IMAGE, _TRIAL_NODES = "opensearch:2.19.4", 6
+
+
+def first_visit(visit: Visitor, form: Form | None = None, **more: Any) -> HTMLResponse:
+    form = form or Form({})
+    roles = {engine: json.dumps(role_of(engine, upgrades=True), indent=1) for engine in EngineKind}
+    rights = {"is_owner": visit.may(Role.OWNER), "is_administrator": visit.may(Role.ADMINISTRATOR)}
+    part = shown(
+        "add.html", form=form, roles=roles, first=visit.request.scope["path"] == "/", **{"lead": None, **rights, **more}
+    )
+    return page(visit, part, status=form.status)
+
+
+@router.get("/add")
+async def ask_for_cluster(visit: Visit, name: str = "") -> HTMLResponse:
+    return first_visit(visit, Form({"name": name}))
+
+
+def _form(visit: Visitor) -> Form:
+    """Return the form. No page has its secrets: between a check and the adoption, this server remembers them."""
+    visit.require(Role.OWNER)  # the server connects to this address, and logs in with its own SSH keys
+    drafts = cast("Cache[str, tuple[float, Mapping[str, str]]]", visit.request.app.state.drafts)
+    now_s, (until_s, kept) = visit.service.clock.elapsed_s(), drafts.get(visit.csrf) or (0.0, {})
+    same = now_s < until_s and all(kept.get(name) == visit.form.get(name) for name in ("url", "user"))
+    secrets = {
+        name: visit.form.get(name) or (kept.get(name, "") if same and f"{name}_kept" in visit.form else "")
+        for name in _SECRETS
+    }
+    form = Form({**visit.form, **secrets})
+    drafts.put(visit.csrf, (now_s + _DRAFT_S, form.values))
+    return form
+
+
+def _access(form: Form) -> Access:
+    """Return how to reach the cluster. Raises UsageError that names the field."""
+    if "@" in form["url"]:
+        raise UsageError("the address has a login", field="url", remedy="put user and password into their fields")
+    if form["user"] and form["token"]:
+        raise UsageError("a user and a key are different logins", field="token", remedy="give one of them")
+    if not (form["token"].isascii() and form["token"].isprintable()):
+        raise UsageError("it has characters that no key has", field="token", remedy="paste only the key")
+    basic = base64.b64encode(f"{form['user']}:{form.values.get('password', '')}".encode()).decode()
+    token = f"{'Bearer' if form['kind'] == 'bearer' else 'ApiKey'} {form['token'].rpartition(' ')[2]}"
+    ssh = SshLogin(form["ssh_user"] or None, form.values.get("sudo_password") or None) if form["ssh"] == "yes" else None
+    urls = _parsed(form, "url", addresses.cluster_urls)
+    if not urls:
+        raise UsageError("the address is missing", field="url", remedy="give one such as https://node-1:9200")
+    return Access(
+        urls,
+        authorization=f"Basic {basic}" if form["user"] else token if form["token"] else None,
+        client_pem=_parsed(form, "client_cert", lambda pem: pem_of(pem.encode())),
+        ca_pem=_parsed(form, "ca", lambda pem: pem_of(pem.encode())),
+        fingerprint=_parsed(form, "fingerprint", addresses.fingerprint),
+        ssh=ssh,
+    )
+
+
+def _parsed(form: Form, name: str, parse: Any) -> Any:
+    try:
+        return parse(form[name]) if form[name] else None
+    except WrongValueError as error:
+        raise wrong_value(error, name, None) from None
+    except ValueError as error:
+        raise UsageError(f"this is no usable certificate: {error}", field=name, remedy="give a PEM file") from None
+
+
+@router.post("/add/checks")
+async def check_by_url(visit: Visit) -> HTMLResponse:
+    """Say whether the cluster can go to its newest release. This only reads, and stores nothing."""
+    from shardlift.engine.rest import enter  # noqa: PLC0415  (slow to import)
+
+    form, service = _form(visit), visit.service
+    try:
+        access = replace(_access(form), ssh=None)
+        engine, name = await enter(access)
+        async with engine:
+            members, zone = await engine.nodes(), zone_attribute(await engine.settings(defaults=True))
+        cluster, now = cluster_of(name, members, zone, service.clock.now(), lambda _: ""), service.clock.now()
+        standing, form.values = Standing(cluster, Reading(now), now), {**form.values, "name": form["name"] or name}
+        goal = next(
+            (
+                image
+                for image, hops in standings.releases_for(service, cluster)
+                if hops == 1 and image.engine is cluster.engine and image.version > cluster.version
+            ),
+            None,
+        )
+        if goal is None:
+            newest = text(
+                "{} runs {}, the newest release that Shardlift knows", name, release(cluster.engine, cluster.version)
+            )
+            return first_visit(visit, form, lead=Lead(State.OK, newest), to_know=())
+        report = await check_existing(access, goal, strategy=Strategy.AUTO)
+    except ShardliftError as error:
+        form.refuse(visit, error, *_FIELDS)
+        return first_visit(visit, form)
+    findings = report.check.findings
+    lead = verdict.verdict(
+        standing, f"go to {release(goal.engine, goal.version)}", findings, verdict.costs(standing, [report.check], None)
+    )
+    lead = replace(lead, detail="Shardlift has only read from it, and stored nothing. Add it below to go on.")
+    return first_visit(
+        visit,
+        form,
+        lead=lead,
+        to_know=verdict.to_know(standing, findings),
+    )
+
+
+@router.post("/add")
+async def adopt(visit: Visit) -> Response:
+    form, service = _form(visit), visit.service
+    try:
+        access = _access(form)
+        if not form["name"]:
+            raise UsageError("the name is missing", field="name", remedy="say what the cluster is called here")
+        adopted = await service.adopt(await _project(visit), form["name"], access)
+    except ShardliftError as error:
+        form.refuse(visit, error, *_FIELDS)
+        return first_visit(visit, form)
+    visit.request.app.state.drafts.put(visit.csrf, (0.0, {}))
+    return done(visit, f"/clusters/{adopted.cluster.id}")
+
+
+async def _project(visit: Visitor) -> str:
+    return visit.person.project_id or await default_project(visit.service)
+
+
+@router.post("/simulation")
+async def begin_simulation(visit: Visit) -> Response:
+    """Create a simulated cluster, and lead to the plan of its upgrade."""
+    visit.require(Role.ADMINISTRATOR)
+    service, project_id = visit.service, await _project(visit)
+    taken = {one.name for one in (await service.clusters(project_id, limit=None)).items}
+    name = next(one for at in itertools.count(1) if (one := f"trial-{at}".removesuffix("-1")) not in taken)
+    nodes = (NodeGroup(InstanceType.ESS, _TRIAL_NODES),)
+    request = CreateCluster(project_id, name, _TRIAL_IMAGE, nodes, ("a", "b", "c"), "sim", simulation=_TRIAL)
+    job = Job(
+        "Shardlift starts a simulated cluster", "/add", lambda one: f"/clusters/{one.cluster_id}/upgrade?canary=yes"
+    )
+    return await follow(visit, service.begin_create(request), job)

@@ -1,0 +1,211 @@
+"""One cluster: its page, small repairs, its upgrade path, snapshots, old indices, and its removal."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from urllib.parse import urlencode
+
+from fastapi import APIRouter, HTTPException
+from starlette.responses import HTMLResponse, Response
+
+from shardlift.errors import ShardliftError, UsageError
+from shardlift.hosts.kinds import kind_of
+from shardlift.model import Cluster
+from shardlift.server.web import standings
+from shardlift.server.web.forms import Form
+from shardlift.server.web.live import live_page, live_route
+from shardlift.server.web.render import Shown, page, shown
+from shardlift.server.web.routes.jobs import Job, follow
+from shardlift.server.web.routes.tasks import choices_page, task_lead_of, work_values
+from shardlift.server.web.views.cluster import node_rows
+from shardlift.server.web.views.cluster_lead import idle_lead, trouble_lead
+from shardlift.server.web.views.lead import Button
+from shardlift.server.web.views.standing import Work
+from shardlift.server.web.views.words import NOUNS
+from shardlift.server.web.visitors import Visit, Visitor, done
+from shardlift.service.operations import Progress
+from shardlift.service.sessions import Role
+
+router = APIRouter()
+
+_TASKS_SHOWN = 10
+_JOIN_S, _JOIN_PAUSE_S = 300.0, 1.0
+
+
+@live_route(router, "/clusters/{name}")
+async def show_cluster(visit: Visit, name: str) -> Response:
+    service = visit.service
+
+    async def render() -> Shown:
+        standing = await standings.of_cluster(service, await visit.cluster(name))
+        cluster, task, survey = standing.cluster, standing.task, await standings.survey(service, standing)
+        values = await work_values(service, standing)
+        if standing.is_idle:
+            well = standing.trouble is None
+            lead = (
+                idle_lead(standing, survey.saved if survey else None)
+                if well
+                else trouble_lead(standing, may_act=visit.acts)
+            )
+        else:
+            lead = await task_lead_of(service, standing, may_act=visit.acts)
+        if (
+            task is not None
+            and not standing.is_idle
+            and standing.work not in {Work.PATH_WAITS, Work.PATH_BLOCKED, Work.INCOMPLETE}
+        ):
+            # That page has what a person needs to decide.
+            there = Button(f"Open the {NOUNS[task.kind]}", f"/tasks/{task.id}", main=visit.acts, looks=True)
+            lead, values["choices"] = replace(lead, buttons=(there,), todo=(), log=(), commands=(), error=""), ()
+        tasks = (await service.tasks(cluster.id, limit=_TASKS_SHOWN)).items
+        past = [(one, standings.image_of(service, cluster, one.image_id)) for one in tasks]
+        rights = {"may_act": visit.acts, "may_remove": visit.may(_removing(cluster)), "is_owner": visit.may(Role.OWNER)}
+        rows, owned = node_rows(standing, survey), kind_of(cluster.driver).owned
+        return shown("cluster.html", **values, **rights, lead=lead, rows=rows, past=past, owned=owned)
+
+    return await live_page(visit, render)
+
+
+async def _acting(visit: Visitor, name: str) -> Cluster:
+    visit.require(Role.OPERATOR)
+    return await visit.cluster(name)
+
+
+@router.post("/clusters/{name}/start")
+async def start_nodes(visit: Visit, name: str, node: str = "") -> Response:
+    """Start this node, or all that do not run, and wait until they are in the cluster."""
+    cluster, service = await _acting(visit, name), visit.service
+    names = [node] if node else [one.name for one in cluster.nodes]
+    await service.repairs.start_nodes(cluster, names)
+
+    async def work(progress: Progress) -> None:
+        progress.stage("It waits until the cluster has them again")
+        for _ in range(int(_JOIN_S / _JOIN_PAUSE_S)):
+            if {*names} <= {one.name for one in (await service.monitor.read(cluster, fresh_s=_JOIN_PAUSE_S)).nodes}:
+                return
+            await service.clock.sleep(_JOIN_PAUSE_S)
+        raise ShardliftError(
+            f"not all have joined within {_JOIN_S:.0f} s", remedy="see the log of the engine on the host"
+        )
+
+    here = f"/clusters/{cluster.id}"
+    operation = service.operations.begin("node.start", cluster.name, work)
+    return await follow(visit, operation, Job(f"Nodes of {cluster.name} start", here, lambda _: here))
+
+
+@router.post("/clusters/{name}/allocation")
+async def allow_allocation(visit: Visit, name: str, image: str = "") -> Response:
+    cluster = await _acting(visit, name)
+    await visit.service.repairs.allow_allocation(cluster)
+    return done(visit, f"/clusters/{cluster.id}" + (f"/upgrade?{urlencode({'image': image})}" if image else ""))
+
+
+@router.get("/clusters/{name}/more")
+async def show_choices_of_path(visit: Visit, name: str) -> HTMLResponse:
+    cluster = await _acting(visit, name)
+    return choices_page(visit, await standings.of_cluster(visit.service, cluster), Form({}), f"/clusters/{cluster.id}")
+
+
+@router.post("/clusters/{name}/path/{action}")
+async def act_on_path(visit: Visit, name: str, action: str) -> Response:
+    cluster, paths, form = await _acting(visit, name), visit.service.upgrade_paths, Form(visit.form)
+    here = f"/clusters/{cluster.id}"
+    changes = {"rebuild": paths.allow_rebuilds, "resume": paths.resume, "abort": paths.abort}
+    if action not in changes:
+        raise HTTPException(404)
+    try:
+        if action == "abort":
+            form.require_name(cluster.name)
+    except UsageError as error:
+        form.refuse(visit, error, "confirm")
+        return choices_page(visit, await standings.of_cluster(visit.service, cluster), form, here)
+    await changes[action](cluster)
+    return done(visit, here)
+
+
+@live_route(router, "/clusters/{name}/snapshots")
+async def show_snapshots(visit: Visit, name: str) -> Response:
+    cluster = await visit.cluster(name)
+    return await live_page(visit, lambda: _snapshots(visit, cluster, Form({})))
+
+
+async def _snapshots(visit: Visitor, cluster: Cluster, form: Form) -> Shown:
+    try:
+        found, problem = await visit.service.snapshots.list(cluster), ""
+    except ShardliftError as error:
+        found, problem = (), error.message
+    now = visit.service.clock.now()
+    return shown(
+        "snapshots.html", cluster=cluster, snapshots=found, problem=problem, form=form, now=now, may_act=visit.acts
+    )
+
+
+@router.post("/clusters/{name}/snapshots")
+async def take_snapshot(visit: Visit, name: str) -> Response:
+    cluster, form = await _acting(visit, name), Form(visit.form)
+    called = form["name"] or f"snapshot-{visit.service.clock.now():%Y%m%d-%H%M%S}"
+    try:
+        await visit.service.snapshots.create(cluster, called, indices=form["indices"])
+    except ShardliftError as error:
+        form.refuse(visit, error, "name", "indices")
+        return page(visit, await _snapshots(visit, cluster, form), status=form.status)
+    return done(visit, f"/clusters/{cluster.id}/snapshots")
+
+
+@router.get("/clusters/{name}/rebuild")
+async def plan_rebuilds(visit: Visit, name: str, image: str = "") -> HTMLResponse:
+    cluster, service, plan = await _acting(visit, name), visit.service, None
+    offered = standings.releases_for(service, cluster)
+    form = Form({"image": image or (offered[0][0].reference if offered else "")})
+    try:
+        if form["image"]:
+            target = service.backend.target(cluster, form["image"])
+            form.values, plan = {"image": target.reference}, await service.rebuilder.plan(cluster, target)
+    except ShardliftError as error:
+        form.refuse(visit, error, "image")
+    return page(
+        visit, shown("rebuild.html", cluster=cluster, form=form, releases=offered, plan=plan), status=form.status
+    )
+
+
+@router.post("/clusters/{name}/rebuild")
+async def rebuild(visit: Visit, name: str, image: str = "") -> Response:
+    cluster, then = await _acting(visit, name), urlencode({"image": image})
+    operation = await visit.service.rebuilder.begin(cluster, visit.service.backend.target(cluster, image))
+    here = f"/clusters/{cluster.id}"
+    job = Job(
+        f"{cluster.name} rebuilds its old indices",
+        f"{here}/rebuild?{then}",
+        lambda _: f"{here}/upgrade?{then}",
+        cluster.id,
+    )
+    return await follow(visit, operation, job)
+
+
+def _removing(cluster: Cluster) -> Role:
+    """Return who may remove the cluster, as in the API."""
+    return Role.ADMINISTRATOR if kind_of(cluster.driver).owned else Role.OWNER
+
+
+@router.get("/clusters/{name}/remove")
+async def ask_to_remove(visit: Visit, name: str) -> HTMLResponse:
+    cluster = await visit.cluster(name)
+    visit.require(_removing(cluster))
+    return page(visit, shown("remove.html", cluster=cluster, owned=kind_of(cluster.driver).owned, form=Form({})))
+
+
+@router.post("/clusters/{name}/remove")
+async def remove(visit: Visit, name: str) -> Response:
+    cluster, form = await visit.cluster(name), Form(visit.form)
+    visit.require(_removing(cluster))
+    owned = kind_of(cluster.driver).owned
+    try:
+        form.require_name(cluster.name)
+        if owned:
+            job = Job(f"Shardlift deletes {cluster.name}", f"/clusters/{cluster.id}", lambda _: "/")
+            return await follow(visit, await visit.service.begin_delete(cluster), job)
+        await visit.service.forget(cluster)
+    except ShardliftError as error:
+        form.refuse(visit, error, "confirm")
+        return page(visit, shown("remove.html", cluster=cluster, owned=owned, form=form), status=form.status)
+    return done(visit, "/")

@@ -1,0 +1,121 @@
+"""Many clusters at once: one check for all of them, and their upgrades one after the other."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import cast
+
+from fastapi import APIRouter
+from starlette.responses import HTMLResponse, Response
+
+from shardlift.errors import NotFoundError, ShardliftError, UsageError
+from shardlift.hosts.kinds import kind_of
+from shardlift.model import Cluster, Image
+from shardlift.server.web.forms import Form
+from shardlift.server.web.render import page, shown
+from shardlift.server.web.routes.jobs import Job, follow, job_of
+from shardlift.server.web.routes.upgrades import FIELDS, checked, form_of, request_of
+from shardlift.server.web.views.history import LIMITS
+from shardlift.server.web.views.verdict import Found, sorted_out
+from shardlift.server.web.visitors import Visit, Visitor, done
+from shardlift.service.operations import Progress
+from shardlift.service.sessions import Role
+from shardlift.store.store import require_free
+
+router = APIRouter()
+
+_TICK = "cluster:"
+_AT_ONCE = 4
+
+
+@dataclass(frozen=True, slots=True)
+class Checked:
+    """One cluster of a group. `problem`: why Shardlift could not check it."""
+
+    cluster: Cluster
+    blocks: tuple[Found, ...] = ()
+    to_mind: tuple[Found, ...] = ()
+    to_know: int = 0
+    problem: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class GroupCheck:
+    image: Image
+    clusters: list[Checked] = field(default_factory=list)
+
+
+async def _ticked(visit: Visitor) -> list[Cluster]:
+    ids = {name.removeprefix(_TICK) for name in visit.form if name.startswith(_TICK)}
+    clusters = [
+        one for one in (await visit.service.clusters(visit.person.project_id, limit=None)).items if one.id in ids
+    ]
+    if not clusters:
+        raise UsageError("no cluster is ticked", remedy="tick at least one")
+    return sorted(clusters, key=lambda one: one.name)
+
+
+@router.post("/groups/checks")
+async def check_group(visit: Visit) -> Response:
+    visit.require(Role.OPERATOR)
+    service, clusters, turns = visit.service, await _ticked(visit), asyncio.Semaphore(_AT_ONCE)
+    result = GroupCheck(service.backend.target(clusters[0], visit.form.get("image", "")))
+
+    async def check(cluster: Cluster, progress: Progress) -> None:
+        async with turns:
+            try:
+                require_free(cluster)
+                hops = await checked(service, cluster, request_of(service, cluster, form_of(cluster, visit.form)))
+                blocks, to_mind, to_know = sorted_out(cluster, (one for hop in hops for one in hop.check.findings))
+                result.clusters.append(Checked(cluster, tuple(blocks), tuple(to_mind), len(to_know)))
+            except ShardliftError as error:
+                result.clusters.append(Checked(cluster, problem=error.message))
+        progress.stage(f"{len(result.clusters)} of {len(clusters)} are checked")
+
+    async def work(progress: Progress) -> None:
+        await asyncio.gather(*(check(one, progress) for one in clusters))
+
+    operation = service.operations.begin("group.check", f"{len(clusters)} clusters", work)
+    job = Job("Shardlift checks these clusters", "/?group=version", lambda one: f"/groups/{one.id}", result=result)
+    return await follow(visit, operation, job)
+
+
+def _result(visit: Visitor, operation_id: str) -> GroupCheck:
+    result = job_of(visit, operation_id).result
+    if not isinstance(result, GroupCheck):
+        raise NotFoundError("this is no check of a group", remedy="check the group again")
+    return result
+
+
+def _page(visit: Visitor, operation_id: str, form: Form | None) -> HTMLResponse:
+    result = _result(visit, operation_id)
+    rows = sorted(result.clusters, key=lambda one: (not (one.blocks or one.problem), one.cluster.name))
+    ready = [one.cluster for one in rows if not (one.blocks or one.problem)]
+    usual = {f"{_TICK}{one.id}": "yes" for one in ready}
+    usual |= {"canary": "yes"} if any(kind_of(one.driver).canary for one in ready) else {}
+    form = form or Form(usual)
+    part = shown(
+        "group.html", rows=rows, ready=len(ready), image=result.image, form=form, job=operation_id, limits=LIMITS
+    )
+    return page(visit, part, status=form.status)
+
+
+@router.get("/groups/{operation_id}")
+async def show_group(visit: Visit, operation_id: str) -> HTMLResponse:
+    return _page(visit, operation_id, None)
+
+
+@router.post("/groups/{operation_id}")
+async def begin_group(visit: Visit, operation_id: str) -> Response:
+    """Let the ticked clusters begin one after the other, by their names."""
+    result, form = _result(visit, operation_id), Form(visit.form)
+    given = cast("Mapping[str, str]", {**visit.form, "image": result.image.id, "chosen": "yes"})
+    try:
+        requests = [request_of(visit.service, one, form_of(one, given)) for one in await _ticked(visit)]
+        await visit.service.upgrade_paths.queue(requests, snapshot=form["snapshot"] == "yes")
+    except ShardliftError as error:
+        form.refuse(visit, error, *FIELDS)
+        return _page(visit, operation_id, form)
+    return done(visit, "/")

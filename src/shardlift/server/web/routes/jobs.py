@@ -1,0 +1,102 @@
+"""Work that takes longer than a person should wait for a page. Its page says what happens, and then leads on.
+
+Like an operation, a job lives in the server that has begun it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, replace
+from typing import cast
+
+from fastapi import APIRouter
+from starlette.responses import Response
+
+from shardlift.cache import Cache
+from shardlift.errors import NotFoundError, RefusedError
+from shardlift.model import Cluster, Task
+from shardlift.server.web.live import live_page, live_route
+from shardlift.server.web.render import Shown, shown
+from shardlift.server.web.visitors import Visit, Visitor, done
+from shardlift.service.audit import ACCEPTED, current_act, note
+from shardlift.service.operations import Operation, OperationStatus, Progress
+from shardlift.service.sessions import Role
+
+router = APIRouter()
+
+_QUICK_S = 2.0
+
+
+@dataclass(frozen=True, slots=True)
+class Job:
+    """`back`: the page with its form. `then`: returns the page for its success. `result`: what that page needs."""
+
+    title: str
+    back: str
+    then: Callable[[Operation], str]
+    cluster_id: str = ""
+    result: object = None
+    project_id: str | None = None
+
+
+async def follow(visit: Visitor, operation: Operation, job: Job) -> Response:
+    """Lead to the page of the job, or at once to its result."""
+    _jobs(visit).put(operation.id, replace(job, project_id=visit.person.project_id))
+    operation = await visit.service.operations.show(operation.id, _QUICK_S)
+    return done(visit, job.then(operation) if operation.status is OperationStatus.SUCCESS else f"/jobs/{operation.id}")
+
+
+async def start_task(visit: Visitor, cluster: Cluster, back: str, start: Callable[[], Awaitable[Task]]) -> Response:
+    """Start a task, and lead to its page. Over SSH, the hosts first get the release and rehearse it: that is a job."""
+    service, started = visit.service, list[Task]()
+    if not service.backend.hosts(cluster).inspects:
+        return done(visit, f"/tasks/{(await start()).id}")
+
+    async def work(progress: Progress) -> None:
+        progress.stage("Shardlift prepares the hosts. No node stops before all of them are ready")
+        started.append(await start())
+        if (act := current_act()) is not None:  # the request had its answer before there was a task
+            await service.audit.record(act, ACCEPTED)
+
+    note("hosts.prepare", project_id=cluster.project_id, cluster_id=cluster.id)
+    job = Job(f"{cluster.name} gets ready", back, lambda _: f"/tasks/{started[0].id}", cluster.id)
+    return await follow(visit, service.operations.begin("hosts.prepare", cluster.name, work), job)
+
+
+def job_of(visit: Visitor, operation_id: str) -> Job:
+    """Return a job that the person may see. Raises NotFoundError."""
+    visit.require(Role.OPERATOR)
+    job = _jobs(visit).get(operation_id)
+    if job is None or visit.person.project_id not in {None, job.project_id}:
+        raise NotFoundError(
+            "this server does not know that work any more", remedy="look at the cluster, and begin again if necessary"
+        )
+    return job
+
+
+def _jobs(visit: Visitor) -> Cache[str, Job]:
+    return cast("Cache[str, Job]", visit.request.app.state.jobs)
+
+
+@live_route(router, "/jobs/{operation_id}")
+async def show_job(visit: Visit, operation_id: str) -> Response:
+    job, service = job_of(visit, operation_id), visit.service
+
+    async def render() -> Shown:
+        operation = await service.operations.show(operation_id)
+        findings = operation.error.findings if isinstance(operation.error, RefusedError) else ()
+        activities = service.activities.of(job.cluster_id)
+        part = shown(
+            "job.html", job=job, operation=operation, findings=findings, activities=activities, now=service.clock.now()
+        )
+        return replace(part, go=job.then(operation)) if operation.status is OperationStatus.SUCCESS else part
+
+    return await live_page(visit, render)
+
+
+@router.post("/jobs/{operation_id}/abort")
+async def abort_job(visit: Visit, operation_id: str) -> Response:
+    job = job_of(visit, operation_id)
+    note("operation.abort", cluster_id=job.cluster_id)
+    await visit.service.operations.abort(operation_id)
+    return done(visit, f"/jobs/{operation_id}")

@@ -1,0 +1,108 @@
+"""Restarts, replacements and changes of zones: each has a form, a check, and then its start."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from enum import StrEnum
+from typing import Any
+
+from fastapi import APIRouter
+from starlette.responses import HTMLResponse, Response
+
+from shardlift.errors import ShardliftError, UsageError
+from shardlift.hosts.protocol import Driver, Machines, Owner
+from shardlift.model import Cluster
+from shardlift.planning.guess import batches_s
+from shardlift.server.web import standings
+from shardlift.server.web.forms import Form
+from shardlift.server.web.render import page, shown
+from shardlift.server.web.routes.jobs import start_task
+from shardlift.server.web.views import verdict
+from shardlift.server.web.views.nodes import planned
+from shardlift.server.web.visitors import Visit, Visitor
+from shardlift.service.requests import MigrateRequest, Move, ReplaceRequest, RestartRequest
+from shardlift.service.sessions import Role
+
+router = APIRouter()
+
+_FIELDS = ("node", "zone", "target", "host", "dead", "reboot", "window")
+_THEIR_NAMES = {"value": "node", "source_az": "zone", "target_az": "target"}
+
+
+class Kind(StrEnum):
+    RESTART = "restart"
+    REPLACE = "replace"
+    MOVE = "move"
+
+
+_WISHES = {Kind.RESTART: "restart these nodes", Kind.REPLACE: "replace this node", Kind.MOVE: "move these nodes"}
+
+
+def _request(visit: Visitor, cluster: Cluster, kind: Kind, form: Form) -> Move:
+    policy = replace(form.policy(), by_hand=not isinstance(visit.service.backend.hosts(cluster), Driver))
+    if kind is Kind.RESTART:
+        policy = replace(policy, reboot=form["reboot"] == "yes")
+        return RestartRequest(cluster.id, "node" if form["node"] else "role", form["node"] or "all", policy)
+    if kind is Kind.MOVE:
+        return MigrateRequest(cluster.id, form["zone"], form["target"], policy=policy)
+    if form["host"] and form["host"] not in visit.service.spare_hosts.of(cluster):
+        visit.require(Role.OWNER)  # Shardlift logs in there
+    return ReplaceRequest(cluster.id, form["node"], form["dead"] != "yes", host=form["host"], policy=policy)
+
+
+def _chosen(form: Form) -> str:
+    """Return all choices as one text. A start must have those of the plan that the person has seen."""
+    return "|".join(form[name] for name in _FIELDS)
+
+
+async def _page(visit: Visitor, cluster: Cluster, kind: Kind, form: Form, *, check: bool) -> HTMLResponse:
+    service, hosts = visit.service, visit.service.backend.hosts(cluster)
+    standing = await standings.of_cluster(service, cluster)
+    values: Mapping[str, Any] = {"lead": None}
+    try:
+        if check and not form.errors:
+            report = await service.check_move(_request(visit, cluster, kind, form))
+            node_s = await standings.usual_restart_s(service, cluster)
+            values = {
+                "lead": verdict.verdict(
+                    standing, _WISHES[kind], report.findings, verdict.costs(standing, [report], node_s)
+                ),
+                "to_know": verdict.to_know(standing, report.findings),
+                "picture": None if report.plan is None else planned(report.plan, batches_s(report.plan, node_s)),
+                "timed": node_s is not None,
+            }
+    except ShardliftError as error:
+        form.refuse(visit, error, *_FIELDS, **_THEIR_NAMES)
+    part = shown(
+        "node_work.html", **values, standing=standing, kind=kind, form=form, planned=_chosen(form),
+        reboots=isinstance(hosts, Machines) or not isinstance(hosts, Driver), has_hosts=not isinstance(hosts, Owner),
+    )  # fmt: skip
+    return page(visit, part, status=form.status)
+
+
+@router.get("/clusters/{name}/nodes/{kind}")
+async def ask_for_work(visit: Visit, name: str, kind: Kind) -> HTMLResponse:
+    visit.require(Role.OPERATOR)
+    return await _page(visit, await visit.cluster(name), kind, Form(visit.request.query_params), check=False)
+
+
+@router.post("/clusters/{name}/nodes/{kind}/checks")
+async def check_work(visit: Visit, name: str, kind: Kind) -> HTMLResponse:
+    visit.require(Role.OPERATOR)
+    return await _page(visit, await visit.cluster(name), kind, Form(visit.form), check=True)
+
+
+@router.post("/clusters/{name}/nodes/{kind}")
+async def begin_work(visit: Visit, name: str, kind: Kind) -> Response:
+    visit.require(Role.OPERATOR)
+    cluster, form = await visit.cluster(name), Form(visit.form)
+    try:
+        request = _request(visit, cluster, kind, form)
+        if form.values.get("planned") != _chosen(form):
+            raise UsageError("your choices are not those of the plan any more", remedy="read the new plan, then start")
+        back = f"/clusters/{cluster.id}/nodes/{kind}"
+        return await start_task(visit, cluster, back, lambda: visit.service.move(request, visit.person.project_id))
+    except ShardliftError as error:
+        form.refuse(visit, error, *_FIELDS, **_THEIR_NAMES)
+    return await _page(visit, cluster, kind, form, check=True)

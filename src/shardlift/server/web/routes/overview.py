@@ -1,0 +1,76 @@
+"""All clusters as a list, and on a wall."""
+
+from __future__ import annotations
+
+from urllib.parse import urlencode
+
+from fastapi import APIRouter
+from starlette.responses import Response
+
+from shardlift.model import Task
+from shardlift.server.web import standings
+from shardlift.server.web.live import live_page, live_route
+from shardlift.server.web.render import Shown, shown
+from shardlift.server.web.routes.adding import first_visit
+from shardlift.server.web.routes.tasks import task_lead_of
+from shardlift.server.web.views.lead import users
+from shardlift.server.web.views.nodes import picture
+from shardlift.server.web.views.overview import FILTERS, overview
+from shardlift.server.web.views.standing import State, Work
+from shardlift.server.web.visitors import Visit, Visitor
+
+router = APIRouter()
+
+_OF_LIST = ("search", "filter", "sort", "group", "page")
+
+
+@live_route(router, "/", "/overview")
+async def show_overview(visit: Visit) -> Response:
+    if (
+        visit.request.scope["path"] == "/"
+        and not (await visit.service.clusters(visit.person.project_id, limit=1)).total
+    ):
+        return first_visit(visit)
+    query = {name: value for name in _OF_LIST if (value := visit.request.query_params.get(name, ""))}
+
+    def link(**changed: object) -> str:
+        kept = {name: value for name, value in {**query, "page": "", **changed}.items() if value}
+        return f"/?{urlencode(kept)}".removesuffix("?")
+
+    async def render() -> Shown:
+        found = overview(await standings.of_all(visit.service, visit.person.project_id), query, may_act=visit.acts)
+        return shown("overview.html", view=found, query=query, link=link, filters=FILTERS, may_act=visit.acts)
+
+    return await live_page(visit, render, "/overview")
+
+
+@live_route(router, "/wall")
+async def show_wall(visit: Visit) -> Response:
+    return await live_page(visit, lambda: _wall(visit, None))
+
+
+@live_route(router, "/tasks/{task_id}/wall")
+async def show_wall_of_task(visit: Visit, task_id: str) -> Response:
+    async def render() -> Shown:
+        return await _wall(visit, await visit.task(task_id))
+
+    return await live_page(visit, render)
+
+
+async def _wall(visit: Visitor, task: Task | None) -> Shown:
+    """Return the wall of this task. Without one, that of the most urgent task, or else that of all clusters."""
+    service = visit.service
+    everything = await standings.of_all(service, visit.person.project_id)
+    view = overview(everything, {"group": "none"}, may_act=False)
+    task = task or next(
+        (row.standing.task for row in view.rows if row.done is not None and row.standing.work is not Work.WINDOW), None
+    )
+    if task is None:
+        return shown("wall.html", view=view, filters=FILTERS, standing=None, now=service.clock.now())
+    standing = await standings.of_cluster(service, await service.cluster(task.cluster_id), task)
+    assert standing.task is not None, "it has got one"
+    others = sum(one.state is State.BAD for one in everything if one.cluster.id != task.cluster_id)
+    return shown(
+        "wall.html", standing=standing, now=standing.now, lead=await task_lead_of(service, standing, may_act=False),
+        users=users(standing), picture=picture(standing, standing.task, squares=True), others=others,
+    )  # fmt: skip

@@ -1,0 +1,290 @@
+"""One task: its page, its nodes, its history and report, and what people can do about it."""
+
+from __future__ import annotations
+
+import uuid
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+from urllib.parse import urlencode
+
+from fastapi import APIRouter, HTTPException
+from starlette.responses import HTMLResponse, Response
+
+from shardlift.errors import NotFoundError, ShardliftError, UsageError
+from shardlift.hosts.kinds import kind_of
+from shardlift.model import Fault, FaultKind, ReindexPlan, Task, TaskKind
+from shardlift.planning.guess import batches_s
+from shardlift.printed import command
+from shardlift.server.backends import Backends
+from shardlift.server.web import standings
+from shardlift.server.web.forms import Form
+from shardlift.server.web.live import live_page, live_route
+from shardlift.server.web.render import Shown, download, page, shown
+from shardlift.server.web.views import history
+from shardlift.server.web.views.choices import choices, in_a_terminal, next_node
+from shardlift.server.web.views.cluster import compared, marked
+from shardlift.server.web.views.cluster_lead import idle_lead, path_lead, too_old, trouble_lead
+from shardlift.server.web.views.history import LIMITS, Deed
+from shardlift.server.web.views.lead import Button, Lead
+from shardlift.server.web.views.nodes import picture
+from shardlift.server.web.views.standing import Standing, Work
+from shardlift.server.web.views.task_lead import task_lead
+from shardlift.server.web.visitors import Visit, Visitor, done
+from shardlift.service.audit import note
+from shardlift.service.canary import LOG_LINES, Comparison, compare
+from shardlift.service.monitor import FRESH_S, OLD_S
+from shardlift.service.requests import PolicyChange
+from shardlift.service.service import Service
+from shardlift.service.sessions import Role
+from shardlift.simulator import faults
+from shardlift.store.journal import changes_of
+
+router = APIRouter()
+
+_DEEDS_MAX, _LOG_SHOWN = 200, 12
+_PLAIN = {"approve", "pause", "resume", "retry", "abort"}
+_CHANGES = {"remove_gates": PolicyChange(gates={}), "remove_windows": PolicyChange(windows=[])}
+
+
+async def deeds_of(service: Service, task: Task) -> list[Deed]:
+    """Return what people have done to the task, the newest first."""
+    return [
+        Deed.of(row) for row in (await service.audit.list(task.project_id, limit=_DEEDS_MAX, task_id=task.id)).items
+    ]
+
+
+async def task_lead_of(service: Service, standing: Standing, *, may_act: bool, deeds: list[Deed] | None = None) -> Lead:
+    """Return the main card of the work on a cluster. Its trouble comes first, unless the task explains that."""
+    work, task, path = standing.work, standing.task, standing.path
+    if work is Work.INCOMPLETE:
+        return idle_lead(standing, None)
+    told = work in {Work.FAILED, Work.DONE, Work.BY_HAND} or standing.superseded
+    if standing.trouble is not None and not told:
+        return trouble_lead(standing, may_act=may_act)
+    if path is not None and work in {Work.PATH_WAITS, Work.PATH_BLOCKED}:
+        goal, old = (
+            standings.image_of(service, standing.cluster, path.hops[path.begun].image_id),
+            await old_indices(service, standing),
+        )
+        return path_lead(
+            standing, goal, may_act=may_act, old_indices=len(old.rebuilds) + len(old.findings) if old else None
+        )
+    assert task is not None, "all other work has one"
+    return task_lead(standing, await deeds_of(service, task) if deeds is None else deeds, may_act=may_act)
+
+
+async def old_indices(service: Service, standing: Standing) -> ReindexPlan | None:
+    """Return the indices that hold up the next hop of the path."""
+    path, cluster = standing.path, standing.cluster
+    if path is None or not too_old(standing):
+        return None
+    image_id = path.hops[path.begun].image_id
+
+    async def ask(_last: ReindexPlan | None) -> ReindexPlan:
+        return await service.rebuilder.plan(cluster, service.backend.target(cluster, image_id))
+
+    return await service.monitor.kept(("old indices", cluster.id, image_id), ask, OLD_S / 2)
+
+
+async def work_values(service: Service, standing: Standing) -> dict[str, Any]:
+    """Return what the main card needs besides its lead: the choices, and the hops of a path."""
+    hops = standing.path.hops if standing.path is not None and len(standing.path.hops) > 1 else ()
+    return {
+        "standing": standing,
+        "choices": choices(standing),
+        "terminal": in_a_terminal(standing),
+        "hops": [(hop, standings.image_of(service, standing.cluster, hop.image_id)) for hop in hops],
+        "old": await old_indices(service, standing),
+    }
+
+
+async def _standing(visit: Visitor, task_id: str) -> tuple[Standing, Task]:
+    task = await visit.task(task_id)
+    standing = await standings.of_cluster(visit.service, await visit.service.cluster(task.cluster_id), task)
+    return standing, standing.task or task
+
+
+async def _values(visit: Visitor, task_id: str, *, may_act: bool) -> dict[str, Any]:
+    """Return what the page of a task and its report share."""
+    service = visit.service
+    standing, task = await _standing(visit, task_id)
+    deeds, changes = await deeds_of(service, task), await changes_of(service.store.database, task.id)
+    guess_s: tuple[float, ...] = ()
+    if standing.work is Work.WINDOW and task.begun_at is None:
+        node_s = await standings.usual_restart_s(service, standing.cluster)
+        guess_s = batches_s(task.plan, node_s) if node_s is not None or kind_of(standing.cluster.driver).real else ()
+    return await work_values(service, standing) | {
+        "task": task,
+        "may_act": may_act,
+        "lead": await task_lead_of(service, standing, may_act=may_act, deeds=deeds),
+        "picture": picture(standing, task, guess_s),
+        "moments": history.moments(standing, task, deeds),
+        "rules": list(history.rules(task)),
+        "changes": changes,
+        "settings": history.settings_now(task, changes),
+        "diffs": history.diffs(task),
+    }
+
+
+@live_route(router, "/tasks/{task_id}")
+async def show_task(visit: Visit, task_id: str) -> Response:
+    async def render() -> Shown:
+        values = await _values(visit, task_id, may_act=visit.acts)
+        standing: Standing = values["standing"]
+        if standing.work in {Work.DONE, Work.STOPPED}:
+            values["lead"] = await _with_next_steps(visit, standing, values["lead"])
+        approval = await _approval(visit, standing) if standing.work is Work.APPROVAL else None
+        return shown("task.html", **values, approval=approval)
+
+    return await live_page(visit, render)
+
+
+async def _with_next_steps(visit: Visitor, standing: Standing, lead: Lead) -> Lead:
+    """Return the card of an ended task with its report, and with what follows it."""
+    task, path, target = standing.task, standing.path, standing.target
+    assert task is not None, "it has ended"
+    buttons = [Button("Download the report", f"/tasks/{task.id}/report", looks=True), *lead.buttons]
+    hop = path.number_of(task.id) if path is not None else None
+    if path is not None and hop is not None and hop < path.begun:
+        buttons.append(
+            Button(
+                f"Open step {hop + 1} of {len(path.hops)}", f"/tasks/{path.hops[hop].task_id}", main=True, looks=True
+            )
+        )
+    elif standing.work is Work.DONE and standing.trouble is not None:
+        buttons.append(Button("See what is wrong", f"/clusters/{task.cluster_id}", main=True, looks=True))
+    elif standing.work is Work.DONE and task.kind is TaskKind.UPGRADING and target and not standing.superseded:
+        before = {node.from_version for node in task.plan.nodes}
+        others = (await visit.service.clusters(task.project_id)).items
+        alike = [
+            one for one in others if one.engine is target.engine and str(one.version) in before - {str(target.version)}
+        ]
+        if waiting := sorted((one for one in alike if one.busy_with is None), key=lambda one: one.name):
+            url = f"/clusters/{waiting[0].id}/upgrade?{urlencode({'image': target.reference})}"
+            buttons.append(Button(f"Next: {waiting[0].name}", url, main=True))
+    return replace(lead, buttons=tuple(buttons))
+
+
+async def _approval(visit: Visitor, standing: Standing) -> dict[str, Any]:
+    """Return what a person can judge the first node by."""
+    service, cluster, task = visit.service, standing.cluster, standing.task
+    assert task is not None, "it waits"
+    node = cluster.node(next(one.name for one in task.plan.nodes if one.canary))
+
+    async def ask(last: Comparison | None) -> Comparison:
+        return await compare(service.backend, cluster, node.name, last)
+
+    found = await service.monitor.kept(("canary", task.id), ask, FRESH_S)
+    log = found.logs.get(node.name, ()) if found is not None and visit.acts else ()
+    login = "" if kind_of(cluster.driver).owned else " --user NAME"
+    return {
+        "node": node,
+        "rows": list(compared(standing, node.name, found)),
+        "log": marked(log[-_LOG_SHOWN:]),
+        "search": command(f"curl{login} {{}}", f"{node.url}/_search?size=1"),
+        "real": kind_of(cluster.driver).real,
+    }
+
+
+@router.get("/tasks/{task_id}/history")
+async def show_history(visit: Visit, task_id: str) -> HTMLResponse:
+    return page(visit, shown("history.html", **await _values(visit, task_id, may_act=False), report=False))
+
+
+@router.get("/tasks/{task_id}/report")
+async def download_report(visit: Visit, task_id: str) -> HTMLResponse:
+    values = await _values(visit, task_id, may_act=False)
+    standing: Standing = values["standing"]
+    return download(
+        shown("history.html", **values, report=True), f"{standing.cluster.name}-{values['task'].created_at:%Y-%m-%d}"
+    )
+
+
+@router.get("/tasks/{task_id}/nodes/{number}")
+async def show_node(visit: Visit, task_id: str, number: int) -> HTMLResponse:
+    """Show the sub-steps of the node with this number in the plan, and to operators the end of its log."""
+    standing, task = await _standing(visit, task_id)
+    if not 1 <= number <= len(task.total):
+        raise NotFoundError(f"this task has no node {number}", remedy=f"choose 1 to {len(task.total)}")
+    name, log = task.total[number - 1], tuple[str, ...]()
+    if visit.acts:
+        with suppress(ShardliftError, KeyError):
+            log = await visit.service.backend.hosts(standing.cluster).log_tail(standing.cluster.node(name), LOG_LINES)
+    return page(visit, shown("node.html", standing=standing, task=task, name=name, log=marked(log), marked=marked))
+
+
+@router.get("/tasks/{task_id}/more")
+async def show_choices(visit: Visit, task_id: str) -> HTMLResponse:
+    """The menu as a page: without scripts, the page of a task reloads while a person types."""
+    visit.require(Role.OPERATOR)
+    return choices_page(visit, (await _standing(visit, task_id))[0], Form({}), f"/tasks/{task_id}")
+
+
+def choices_page(visit: Visitor, standing: Standing, form: Form, back: str, only: str = "") -> HTMLResponse:
+    offered = [one for one in choices(standing) if only in {"", one.key}]
+    part = shown(
+        "more.html", standing=standing, choices=offered, terminal=in_a_terminal(standing), form=form, back=back
+    )
+    return page(visit, part, status=form.status)
+
+
+@router.post("/tasks/{task_id}/do/{action}")
+async def act(visit: Visit, task_id: str, action: str) -> Response:
+    visit.require(Role.OPERATOR)
+    service, form, task = visit.service, Form(visit.form), await visit.task(task_id)
+    note("policy" if action in _CHANGES else action[:64], project_id=task.project_id, cluster_id=task.cluster_id)
+    try:
+        if action == "abort":
+            form.require_name((await service.cluster(task.cluster_id)).name)
+        if action in _CHANGES:
+            form.require_sure()
+    except UsageError as error:
+        form.refuse(visit, error, "confirm", "sure")
+        return choices_page(visit, (await _standing(visit, task_id))[0], form, f"/tasks/{task.id}", action)
+    if action in _CHANGES:
+        await service.set_policy(task.id, _CHANGES[action])
+    elif action in _PLAIN:
+        await getattr(service, action)(task.id)
+    elif action == "fail":
+        await _let_fail(service, task)
+    else:
+        raise HTTPException(404)
+    return done(visit, f"/tasks/{task.id}")
+
+
+async def _let_fail(service: Service, task: Task) -> None:
+    """Let the next node of a simulated cluster fail at its start."""
+    cluster, node = await service.cluster(task.cluster_id), next_node(task)
+    if kind_of(cluster.driver).real or not isinstance(service.backend, Backends) or node is None:
+        raise UsageError("only a node of a simulated cluster can fail on request, before its turn")
+    note("fault.add", subject=node)
+    fault = Fault(uuid.uuid4().hex[:8], FaultKind.NO_START, service.clock.now(), node=node, times=1)
+    faults.add(service.backend.simulated.get(cluster.id), fault)
+
+
+@router.get("/tasks/{task_id}/rules")
+async def show_rules(visit: Visit, task_id: str) -> HTMLResponse:
+    visit.require(Role.OPERATOR)
+    standing, task = await _standing(visit, task_id)
+    limits = {} if task.policy.gates is None else task.policy.gates.limits
+    values = {name: f"{limit:g}" for name, limit in limits.items()} | {
+        "window": "; ".join(map(str, task.policy.windows))
+    }
+    return page(visit, shown("rules.html", standing=standing, task=task, form=Form(values), limits=LIMITS))
+
+
+@router.post("/tasks/{task_id}/rules")
+async def change_rules(visit: Visit, task_id: str) -> Response:
+    visit.require(Role.OPERATOR)
+    (standing, task), form = await _standing(visit, task_id), Form(visit.form)
+    old = task.policy.gates
+    kept = {"on_breach": old.on_breach, "wait_timeout_s": old.wait_timeout_s} if old is not None and form.gates else {}
+    try:
+        await visit.service.set_policy(task.id, PolicyChange(None, {**form.gates, **kept}, form.windows))
+    except UsageError as error:
+        form.refuse(visit, error, "window", *LIMITS)
+        return page(
+            visit, shown("rules.html", standing=standing, task=task, form=form, limits=LIMITS), status=form.status
+        )
+    return done(visit, f"/tasks/{task.id}")

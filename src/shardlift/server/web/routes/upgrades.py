@@ -1,0 +1,202 @@
+"""A new upgrade: its check and plan, its choices, and its start."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any
+from urllib.parse import urlencode
+
+from fastapi import APIRouter
+from starlette.responses import HTMLResponse, RedirectResponse, Response
+
+from shardlift.errors import RefusedError, ShardliftError, UsageError
+from shardlift.hosts.kinds import kind_of
+from shardlift.hosts.protocol import Driver, Owner
+from shardlift.model import Cluster, PlannedHop, Strategy, Task
+from shardlift.planning.guess import batches_s
+from shardlift.server.web import standings
+from shardlift.server.web.forms import Form
+from shardlift.server.web.render import download, page, shown
+from shardlift.server.web.routes.jobs import start_task
+from shardlift.server.web.views import verdict
+from shardlift.server.web.views.history import LIMITS, STRATEGIES
+from shardlift.server.web.views.nodes import planned
+from shardlift.server.web.views.standing import Standing, Work
+from shardlift.server.web.views.words import release
+from shardlift.server.web.visitors import Visit, Visitor, done
+from shardlift.service.requests import HopReport, UpgradeRequest
+from shardlift.service.service import Service
+from shardlift.service.sessions import Role
+
+router = APIRouter()
+
+# `chosen`: the values come from the form, so a missing tick means no.
+FIELDS = (
+    "image", "chosen", "canary", "snapshot", "window", *LIMITS, "strategy", "batch_size", "backup_check", "load_check",
+    "unrehearsed", "reindex",
+)  # fmt: skip
+_BATCH_MAX = 1000
+
+
+def form_of(cluster: Cluster, given: Mapping[str, str]) -> Form:
+    """Return what a person has chosen. Before that, an adopted cluster has its canary, as in the API."""
+    values = {name: given[name] for name in FIELDS if given.get(name)}
+    usual = {"canary": "yes"} if kind_of(cluster.driver).canary and "chosen" not in values else {}
+    return Form({**usual, **values, "chosen": "yes"})
+
+
+def request_of(service: Service, cluster: Cluster, form: Form) -> UpgradeRequest:
+    """Return the upgrade that a form asks for. Raises UsageError."""
+    try:
+        strategy = Strategy(form["strategy"] or cluster.strategy)
+    except ValueError:
+        remedy = f"choose one of {', '.join(Strategy)}"
+        raise UsageError(f"there is no strategy {form['strategy']!r}", field="strategy", remedy=remedy) from None
+    batch = form["batch_size"] or "1"
+    if not (batch.isdecimal() and len(batch) <= len(str(_BATCH_MAX)) and 1 <= int(batch) <= _BATCH_MAX):
+        raise UsageError(f"{batch!r} is no number of nodes", field="batch_size", remedy=f"give 1 to {_BATCH_MAX}")
+    return UpgradeRequest(
+        cluster.id,
+        form["image"],
+        strategy,
+        backup_check=form["backup_check"] == "yes" and form["snapshot"] != "yes",
+        load_check=form["load_check"] == "yes",
+        batch_size=int(batch),
+        policy=replace(form.policy(), by_hand=not isinstance(service.backend.hosts(cluster), Driver)),
+        rehearse=False if form["unrehearsed"] == "yes" else None,
+    )
+
+
+def _needs_hops(service: Service, cluster: Cluster, request: UpgradeRequest) -> bool:
+    try:
+        return len(service.upgrade_paths.way(cluster, request)) > 1
+    except RefusedError:  # the check says why
+        return False
+
+
+async def checked(service: Service, cluster: Cluster, request: UpgradeRequest) -> tuple[HopReport, ...]:
+    """Check each hop of the upgrade. Most have one."""
+    if _needs_hops(service, cluster, request):
+        return (await service.upgrade_paths.plan(cluster, request)).hops
+    hop = PlannedHop(cluster.engine, cluster.version, service.backend.target(cluster, request.image))
+    return (HopReport(hop, await service.check(request), 0),)
+
+
+async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, Any]:
+    """Check what the form asks for, and return all that its page and its report show."""
+    service, cluster = visit.service, standing.cluster
+    hosts, offered = service.backend.hosts(cluster), standings.releases_for(service, cluster)
+    unfinished = standing.target if standing.work in {Work.STOPPED, Work.FAILED} else None
+    usual = (
+        unfinished if unfinished and unfinished.reference in {one.reference for one, _ in offered} else standing.newer
+    )
+    form.values = {"image": (usual or offered[0][0]).reference if offered else "", **form.values}
+    hops: tuple[HopReport, ...] = ()
+    if form["image"] and not form.errors and (standing.is_idle or standing.work is Work.FAILED):
+        if hosts.inspects:
+            visit.require(Role.OPERATOR)  # this check works on the hosts
+        try:
+            hops = await checked(service, cluster, request_of(service, cluster, form))
+        except ShardliftError as error:
+            form.refuse(visit, error, *FIELDS)
+    strategies = {
+        one: words for one, words in STRATEGIES.items() if one is not Strategy.SURGE or isinstance(hosts, Owner)
+    }
+    values = {
+        "standing": standing,
+        "form": form,
+        "releases": offered,
+        "hops": hops,
+        "may_act": visit.acts,
+        "limits": LIMITS,
+    }
+    values |= {"strategies": strategies, "over_ssh": hosts.inspects, "by_hand": not isinstance(hosts, Driver)}
+    if not hops:
+        return values
+    goal, node_s = hops[-1].hop.image, await standings.usual_restart_s(service, cluster)
+    if any(one.id == goal.id for one, _ in offered):
+        form.values = {**form.values, "image": goal.reference}
+    findings, plan = [one for hop in hops for one in hop.check.findings], hops[0].check.plan
+    facts = verdict.costs(standing, [hop.check for hop in hops], node_s)
+    wish = f"go to {release(goal.engine, goal.version)}" + (f" in {len(hops)} steps" if len(hops) > 1 else "")
+    return values | {
+        "lead": verdict.verdict(standing, wish, findings, facts, goal.reference),
+        "ready": not any(hop.blocking for hop in hops),
+        "to_know": verdict.to_know(standing, findings),
+        "picture": None if plan is None else planned(plan, batches_s(plan, node_s)),
+        "timed": node_s is not None,
+        "query": urlencode(form.values),
+    }
+
+
+@router.get("/clusters/{name}/upgrade")
+async def plan_upgrade(visit: Visit, name: str) -> HTMLResponse:
+    """Check the upgrade, by default to the newest release, and show its plan. The address has all choices."""
+    standing = await standings.of_cluster(visit.service, await visit.cluster(name))
+    form = form_of(standing.cluster, visit.request.query_params)
+    return page(visit, shown("check.html", **await _values(visit, standing, form), report=False), status=form.status)
+
+
+@router.post("/clusters/{name}/upgrade/plan")
+async def update_plan(visit: Visit, name: str) -> Response:
+    cluster = await visit.cluster(name)
+    return RedirectResponse(_address(cluster, form_of(cluster, visit.form)), 303)
+
+
+def _address(cluster: Cluster, form: Form) -> str:
+    return f"/clusters/{cluster.id}/upgrade?{urlencode(form.values)}"
+
+
+@router.get("/clusters/{name}/upgrade/report")
+async def download_plan(visit: Visit, name: str) -> HTMLResponse:
+    standing = await standings.of_cluster(visit.service, await visit.cluster(name))
+    values = await _values(visit, standing, form_of(standing.cluster, visit.request.query_params))
+    return download(shown("check.html", **values | {"may_act": False}, report=True), f"{standing.cluster.name}-plan")
+
+
+@router.get("/clusters/{name}/upgrade/commands")
+async def show_commands(visit: Visit, name: str) -> HTMLResponse:
+    visit.require(Role.OPERATOR)
+    cluster = await visit.cluster(name)
+    form = form_of(cluster, visit.request.query_params)
+    actions = await visit.service.runbook(request_of(visit.service, cluster, form))
+    return page(visit, shown("commands.html", cluster=cluster, actions=actions, back=_address(cluster, form)))
+
+
+@router.post("/clusters/{name}/upgrade")
+async def begin_upgrade(visit: Visit, name: str) -> Response:
+    """Start what the form has. For another release than that of the plan on the page, show its plan first."""
+    visit.require(Role.OPERATOR)
+    service, cluster = visit.service, await visit.cluster(name)
+    form = form_of(cluster, visit.form)
+    try:
+        request = request_of(service, cluster, form)
+        if visit.form.get("planned", form["image"]) != form["image"]:
+            raise UsageError(
+                "this is another release than that of the plan", field="other", remedy="read its plan, then start"
+            )
+        reindex = form["reindex"] == "yes"
+        if form["snapshot"] == "yes":
+            await _require_ready(service, cluster, request)
+            await service.upgrade_paths.queue([request], snapshot=True, reindex=reindex)
+            return done(visit, f"/clusters/{cluster.id}")
+
+        async def start() -> Task:
+            if not _needs_hops(service, cluster, request):
+                return await service.upgrade(request, visit.person.project_id)
+            return await service.task(
+                (await service.upgrade_paths.begin(cluster, request, reindex=reindex)).task_id or ""
+            )
+
+        return await start_task(visit, cluster, _address(cluster, form), start)
+    except ShardliftError as error:
+        form.refuse(visit, error, *FIELDS)
+    values = await _values(visit, await standings.of_cluster(service, await visit.cluster(name)), form)
+    return page(visit, shown("check.html", **values, report=False), status=form.status)
+
+
+async def _require_ready(service: Service, cluster: Cluster, request: UpgradeRequest) -> None:
+    blocking = tuple(one for hop in await checked(service, cluster, request) for one in hop.blocking)
+    if blocking:
+        raise RefusedError(f"cluster {cluster.name} cannot begin now", blocking)

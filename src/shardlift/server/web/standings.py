@@ -1,0 +1,113 @@
+"""Reads how clusters stand: from the database, and from the clusters themselves."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from shardlift.errors import ShardliftError
+from shardlift.model import Cluster, ClusterStatus, Image, Task, TaskStatus, UpgradePathStatus
+from shardlift.planning.guess import restart_s
+from shardlift.planning.upgrade_path import find_upgrade_path
+from shardlift.server.web.views.cluster import Survey
+from shardlift.server.web.views.standing import Standing, last_turn
+from shardlift.service.monitor import FRESH_S, OLD_S, Reading
+from shardlift.service.service import Service
+from shardlift.service.upgrade_types import targets
+from shardlift.store.courses import course_of
+
+_EARLIER_MAX = 3
+
+
+async def of_all(service: Service, project_id: str | None) -> list[Standing]:
+    """Return all clusters of the project, without the courses of their tasks."""
+    clusters = (await service.clusters(project_id, limit=None)).items
+    tasks = await service.newest_tasks([one.id for one in clusters], brief=True)
+    paths, releases = await service.upgrade_paths.running(), _Releases(service)
+    found = await asyncio.gather(*(_read(service, releases, one, tasks.get(one.id), OLD_S / 2) for one in clusters))
+    return [replace(one, path=paths[one.cluster.id]) if one.cluster.id in paths else one for one in found]
+
+
+async def of_cluster(service: Service, cluster: Cluster, task: Task | None = None) -> Standing:
+    """Return the cluster with this task, or else with its newest one."""
+    newest = (await service.newest_tasks([cluster.id])).get(cluster.id)
+    superseded = task is not None and newest is not None and task.id != newest.id
+    paths = await service.upgrade_paths.of_cluster(cluster)
+    if task is None:
+        path = next((one for one in paths if one.status is UpgradePathStatus.RUNNING), None)
+    else:
+        path = next((one for one in paths if one.number_of(task.id)), None)
+    task = task if superseded else newest
+    found = replace(await _read(service, _Releases(service), cluster, task, FRESH_S), path=path, superseded=superseded)
+    return found if task is None else replace(found, course=await course_of(service.store.database, task.id))
+
+
+async def _read(service: Service, releases: _Releases, cluster: Cluster, task: Task | None, fresh_s: float) -> Standing:
+    seen = Reading(service.clock.now())
+    if cluster.status is ClusterStatus.AVAILABLE:
+        if task is not None:
+            fresh_s = min(fresh_s, (service.clock.now() - last_turn(task)).total_seconds())
+        seen = await service.monitor.read(cluster, fresh_s=fresh_s)
+        cluster = service.adoption.as_it_runs(cluster, seen.nodes) if seen.nodes else cluster
+    target = None if task is None else releases.named(cluster, task.image_id)
+    return Standing(cluster, seen, service.clock.now(), task, target, newer=releases.newer(cluster))
+
+
+class _Releases:
+    """The catalogue, for one rendering."""
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._images = service.backend.images()
+        self._by_id = {image.id: image for image in self._images}
+        self._newer: dict[object, Image | None] = {}
+
+    def named(self, cluster: Cluster, image_id: str) -> Image | None:
+        return self._by_id.get(image_id) or image_of(self._service, cluster, image_id)
+
+    def newer(self, cluster: Cluster) -> Image | None:
+        """Return the newest release of the cluster's engine that one upgrade leads to."""
+        key = cluster.engine, cluster.version, cluster.image_id, frozenset(node.image_id for node in cluster.nodes)
+        if key not in self._newer:
+            found = (*targets(cluster, "cross", self._images), *targets(cluster, "same", self._images))
+            self._newer[key] = max(found, key=lambda image: image.version, default=None)
+        return self._newer[key]
+
+
+def image_of(service: Service, cluster: Cluster, image_id: str) -> Image | None:
+    with suppress(ShardliftError):
+        return service.backend.target(cluster, image_id)
+    return None
+
+
+async def survey(service: Service, standing: Standing) -> Survey | None:
+    """Return what takes longer to read. None while the cluster does not answer."""
+
+    async def ask(_last: Survey | None) -> Survey:
+        async with service.backend.engine(standing.cluster) as engine:
+            return Survey.of(await engine.observe(backups=True))
+
+    if standing.seen.health is None:
+        return None
+    members = frozenset(node.ephemeral_id for node in standing.seen.nodes)
+    return await service.monitor.kept(("survey", standing.cluster.id, hash(members)), ask, OLD_S / 2)
+
+
+async def usual_restart_s(service: Service, cluster: Cluster) -> float | None:
+    """Return how long a node took in the cluster's last good task."""
+    tasks: Sequence[Task] = (await service.tasks(cluster.id, limit=_EARLIER_MAX)).items
+    return next((restart_s(one) for one in tasks if one.status is TaskStatus.SUCCESS and not one.policy.by_hand), None)
+
+
+def releases_for(service: Service, cluster: Cluster) -> list[tuple[Image, int]]:
+    """Return each release that the cluster can go to, and in how many steps. The newest of its own engine is first."""
+    images, start = service.backend.images(), (cluster.engine, cluster.version)
+    near = {image.id for image in service.possible_targets(cluster)}
+    found: dict[str, tuple[Image, int]] = {}
+    for image in images:  # the most recommended image of a release comes first
+        hops = 1 if image.id in near else len(find_upgrade_path(start, image, images))
+        if image.id in near or hops > 1:
+            found.setdefault(image.reference, (image, hops))
+    return sorted(found.values(), key=lambda one: (one[0].engine is cluster.engine, one[0].version), reverse=True)

@@ -1,0 +1,116 @@
+"""What else a person can do about a task or an upgrade path. Each choice says what happens then."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from shardlift.hosts.kinds import kind_of
+from shardlift.model import Task, TaskKind
+from shardlift.printed import command
+from shardlift.server.web.views.standing import Standing, Work
+from shardlift.server.web.views.words import NOUNS, count, joined, text
+
+_VERBS = {Work.APPROVAL: "approve", Work.PAUSED: "resume", Work.PAUSES: "resume", Work.FAILED: "retry"}
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """A form or, without `post`, a link. `sure`: a person must tick these words first. `name`: or type this name."""
+
+    key: str
+    title: str
+    text: str
+    label: str
+    url: str
+    post: bool = True
+    sure: str = ""
+    name: str = ""
+
+
+def choices(standing: Standing) -> tuple[Choice, ...]:
+    """Return the choices besides the next step. Those that break a person's own rules are only here."""
+    cluster = standing.cluster
+    if standing.work in {Work.PATH_WAITS, Work.PATH_BLOCKED}:
+        stays = f"All nodes stay with {cluster.version}."
+        return (
+            Choice(
+                "abort",
+                "End this upgrade",
+                stays,
+                "End the upgrade",
+                f"/clusters/{cluster.id}/path/abort",
+                name=cluster.name,
+            ),
+        )
+    if standing.task is None or standing.is_idle or standing.work in {Work.ENDS, Work.INCOMPLETE}:
+        return ()
+    return tuple(_of_task(standing, standing.task))
+
+
+def _of_task(standing: Standing, task: Task) -> Iterator[Choice]:
+    url, noun = f"/tasks/{task.id}", NOUNS[task.kind]
+    if standing.work is Work.WINDOW:
+        then = f"The next node stops within a minute. The hours of this {noun} are removed."
+        sure = "Yes, outside the maintenance window"
+        yield Choice(
+            "remove_windows",
+            "Begin now, in spite of the hours",
+            then,
+            "Begin now",
+            f"{url}/do/remove_windows",
+            sure=sure,
+        )
+    if standing.work is Work.LIMITS:
+        then = "The next node begins whatever the load is. All limits are removed."
+        sure = "Yes, although users may notice it"
+        yield Choice(
+            "remove_gates", "Go on, in spite of the limits", then, "Go on now", f"{url}/do/remove_gates", sure=sure
+        )
+    if standing.work in {Work.WINDOW, Work.LIMITS, Work.QUEUE, Work.UNREACHED} and not task.paused:
+        yield Choice("pause", "Pause", "No node begins until someone resumes it.", "Pause", f"{url}/do/pause")
+    yield Choice(
+        "rules", "Change hours and limits", "They hold from the next node on.", "Change", f"{url}/rules", post=False
+    )
+    if not kind_of(standing.cluster.driver).real and next_node(task) is not None:
+        then = "This cluster is simulated. Its next node does not start, once."
+        yield Choice("fail", "Let a node fail", then, "Let the next node fail", f"{url}/do/fail")
+    yield Choice(
+        "abort",
+        f"End this {noun}",
+        _after_abort(standing, task),
+        f"End the {noun}",
+        f"{url}/do/abort",
+        name=standing.cluster.name,
+    )
+
+
+def next_node(task: Task) -> str | None:
+    """Return the first node that has not begun."""
+    begun = {*task.current, *task.completed}
+    return next((name for name in task.total if name not in begun), None)
+
+
+def _after_abort(standing: Standing, task: Task) -> str:
+    names, done = standing.names, len(standing.done)
+    away = [name for name in task.current if name in standing.away and name not in standing.done]
+    down = [name for name in task.current if name in standing.down]
+    first = text("Shardlift finishes {} first.", names.some(away)) if away and not task.policy.by_hand else ""
+    stays = text("{} stays down until someone repairs it.", names.some(down)) if down else ""
+    done += len(away) if first else 0
+    if not done:
+        return joined((stays or "No node changes.", "Shardlift restores all settings."))
+    left, new = len(task.total) - done, standing.target.version if standing.target else "the new release"
+    state = (
+        f"{count(done, 'node runs', 'nodes run')} {new}"
+        if task.kind is TaskKind.UPGRADING
+        else f"{count(done, 'node is', 'nodes are')} done"
+    )
+    return joined((first, stays, f"Then {state}, and {count(left, 'stays as it is', 'stay as they are')}."))
+
+
+def in_a_terminal(standing: Standing) -> str:
+    """Return the command for the next step."""
+    if standing.task is None or standing.work in {Work.PATH_WAITS, Work.PATH_BLOCKED}:
+        return command("shardlift route show {}", standing.cluster.name)
+    return command("shardlift task {} {}", _VERBS.get(standing.work, "watch"), standing.task.id)

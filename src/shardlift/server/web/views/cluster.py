@@ -1,0 +1,134 @@
+"""The tables of one cluster: its nodes, and its first new node beside the old ones."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from shardlift.model import ClusterSettings, Node, NodeSeen, Observation, size_bytes
+from shardlift.planning.snapshots import LastSnapshots, last_snapshots
+from shardlift.server.web.views.standing import Standing
+from shardlift.server.web.views.words import joined, ms, text
+from shardlift.service.canary import Comparison
+
+_WATERMARKS = ("low", "high", "flood_stage")
+_FULL = 80
+_SLOWER, _SLOWER_MS = 2, 20
+_LEVELS = {"Errors": re.compile(r"\b(ERROR|FATAL)\b"), "Warnings": re.compile(r"\bWARN(ING)?\b")}
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """What takes longer to read, so it may be a minute old. `copies`: by node."""
+
+    copies: Mapping[str, int]
+    settings: ClusterSettings
+    saved: LastSnapshots
+
+    @classmethod
+    def of(cls, seen: Observation) -> Survey:
+        return cls({name: len(copies) for name, copies in seen.by_node.items()}, seen.settings, last_snapshots(seen))
+
+
+@dataclass(frozen=True, slots=True)
+class NodeRow:
+    """`member`: None for a node that is not in the cluster, and `absent` says why. `marks`: watermarks in percent."""
+
+    node: Node
+    member: NodeSeen | None
+    absent: str
+    copies: int | None
+    marks: tuple[float, ...]
+
+    @property
+    def used(self) -> float | None:
+        """Return how full its disk is, in percent."""
+        used = None if self.member is None else self.member.disk_used_bytes
+        total = None if self.member is None else self.member.disk_total_bytes
+        return round(100 * used / total, 1) if used is not None and total else None
+
+    @property
+    def is_full(self) -> bool:
+        return self.used is not None and self.used > min(self.marks, default=_FULL + 5) - 5
+
+
+def node_rows(standing: Standing, survey: Survey | None) -> list[NodeRow]:
+    """Return the nodes, those that are down first."""
+    members, rows = {one.name: one for one in standing.seen.nodes}, []
+    for node in standing.cluster.nodes:
+        member = members.get(node.name)
+        absent = "down" if node.name in standing.down else "unknown" if standing.seen.health is None else "away"
+        total = member.disk_total_bytes if member is not None else None
+        marks = tuple(_marks(survey.settings, total)) if survey is not None and total else ()
+        copies = survey.copies.get(node.name, 0) if survey is not None and member is not None else None
+        rows.append(NodeRow(node, member, "" if member else absent, copies, marks))
+    return sorted(rows, key=lambda row: row.absent != "down")
+
+
+def _marks(settings: ClusterSettings, total: int) -> Iterator[float]:
+    """Yield the watermarks of a disk of this size. One is a share that is used, or bytes that must stay free."""
+    for name in _WATERMARKS:
+        key = f"cluster.routing.allocation.disk.watermark.{name}"
+        value = (settings.effective(key) or "").strip()
+        if re.fullmatch(r"\d+(\.\d+)?%|0?\.\d+", value):
+            share = float(value[:-1]) if value.endswith("%") else 100 * float(value)
+            by_default = key not in settings.persistent and key not in settings.transient
+            headroom = size_bytes(settings.effective(f"{key}.max_headroom") or "") if by_default else None
+            yield share if headroom is None else max(share, round(100 * (1 - headroom / total), 1))
+        elif (free := size_bytes(value)) is not None:
+            yield max(round(100 * (1 - free / total), 1), 0)
+
+
+def compared(standing: Standing, canary: str, found: Comparison | None) -> Iterator[tuple[str, str, str, bool]]:
+    """Yield what, its value on the new node and on old ones, and whether a person should look at it."""
+    new = next((one for one in standing.seen.nodes if one.name == canary), None)
+    old = [one for one in standing.seen.nodes if one.name != canary]
+    if found is not None and canary in found.search_ms:
+        mine, others = found.search_ms[canary], [one for name, one in found.search_ms.items() if name != canary and one]
+        odd = mine is None or mine > _SLOWER * max(others, default=mine) + _SLOWER_MS
+        yield (
+            "A small search through it",
+            "failed" if mine is None else ms(mine),
+            joined(map(ms, sorted(others)), ", "),
+            odd,
+        )
+    if new is not None and new.rejected_total is not None:
+        yield (
+            "Refused requests since its start",
+            str(new.rejected_total),
+            _range([one.rejected_total for one in old]),
+            new.rejected_total > 0,
+        )
+    for name, pattern in _LEVELS.items() if found is not None and canary in found.logs else ():
+        assert found is not None, "checked above"
+        counts = {node: sum(bool(pattern.search(line)) for line in lines) for node, lines in found.logs.items()}
+        own = counts.pop(canary)
+        yield (
+            f"{name} at the end of its log",
+            str(own),
+            _range(list(counts.values())),
+            own > max(counts.values(), default=0),
+        )
+    if new is not None and new.heap_used_percent is not None:
+        heaps = _range([one.heap_used_percent for one in old])
+        yield (
+            "Memory in use",
+            text("{}&nbsp;%", new.heap_used_percent),
+            text("{}&nbsp;%", heaps),
+            new.heap_used_percent > _FULL,
+        )
+    if new is not None:
+        plugins = [len(one.plugins) for one in old]
+        yield "Plugins", str(len(new.plugins)), _range(plugins), len(new.plugins) < min(plugins, default=0)
+
+
+def _range(values: Sequence[int | None]) -> str:
+    known = [one for one in values if one is not None]
+    return "unknown" if not known else str(known[0]) if min(known) == max(known) else f"{min(known)} to {max(known)}"
+
+
+def marked(lines: Sequence[str]) -> tuple[tuple[str, str], ...]:
+    """Return the lines of a log, each with its class."""
+    kinds = (("hit", _LEVELS["Errors"]), ("warn", _LEVELS["Warnings"]))
+    return tuple((line, next((kind for kind, pattern in kinds if pattern.search(line)), "")) for line in lines)

@@ -1,0 +1,139 @@
+"""What has happened in a task, who did it, and by which rules the task works."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+
+from shardlift.model import Policy, StepStatus, Strategy, SubStep, Task, TaskKind, TaskStatus
+from shardlift.server.web.views.standing import Standing, State
+from shardlift.server.web.views.words import NOUNS, count, joined, span, text
+from shardlift.service.audit import ACCEPTED
+from shardlift.store.audit import AuditRow
+from shardlift.store.journal import SettingChange
+
+_BEGINS = {"upgrade", "route.begin", "restart", "replace", "az_migrate"}
+_DEEDS = {
+    "approve": "approved the first node",
+    "pause": "asked for a pause",
+    "resume": "resumed it",
+    "retry": "let Shardlift try again",
+    "abort": "asked to end it",
+    "policy": "changed hours or limits",
+}
+STRATEGIES = {
+    Strategy.AUTO: ("Shardlift chooses", "It stays on the node wherever that is safe"),
+    Strategy.IN_PLACE: ("It stays on the node", "The fastest way"),
+    Strategy.DRAIN: ("The other nodes take it first", "This takes longer, and needs room on their disks"),
+    Strategy.SURGE: ("A spare node takes it first", "The cluster never has fewer nodes"),
+}
+LIMITS = {
+    "search_latency_ms": ("searches take longer than", "ms"),
+    "write_latency_ms": ("writes take longer than", "ms"),
+    "rejections": ("nodes refuse more than", "requests"),
+    "heap_percent": ("a node uses more memory than", "%"),
+    "disk_percent": ("a disk is fuller than", "%"),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Deed:
+    """A record of the audit log about a task."""
+
+    at: datetime
+    who: str
+    action: str
+    accepted: bool
+
+    @property
+    def begins(self) -> bool:
+        return self.action in _BEGINS
+
+    @classmethod
+    def of(cls, row: AuditRow) -> Deed:
+        return cls(row.at, actor(row), row.action, row.outcome == ACCEPTED)
+
+
+def actor(row: AuditRow) -> str:
+    return row.actor.removeprefix("user:").removeprefix("person:")
+
+
+@dataclass(frozen=True, slots=True)
+class Moment:
+    """A line of what has happened."""
+
+    at: datetime
+    state: State
+    text: str
+
+
+def moments(standing: Standing, task: Task, deeds: Iterable[Deed]) -> list[Moment]:
+    """Return what has happened, the newest first: begin and end of each node, failures, and what people have done."""
+    noun, names, found = NOUNS[task.kind], standing.names, []
+    for deed in deeds:
+        did = f"started the {noun}" if deed.begins else _DEEDS.get(deed.action, f"requested {deed.action}")
+        said = text("{} {}{}", deed.who, did, "" if deed.accepted else ", but it was refused")
+        found.append(
+            Moment(task.created_at if deed.begins else deed.at, State.YOU if deed.accepted else State.BAD, said)
+        )
+    if not any(one.at == task.created_at for one in found):
+        found.append(Moment(task.created_at, State.RUN, f"The {noun} began"))
+    new = f"runs {standing.target.version}" if standing.target and task.kind is TaskKind.UPGRADING else "is done"
+    for row in task.steps:
+        begin = task.steps_of(row.node)[0].begin if row.order == max(SubStep) else None
+        if row.status is StepStatus.FAILED and row.end is not None:
+            found.append(Moment(row.end, State.BAD, text("{} failed at its {}", names.one(row.node), row.name.lower())))
+        elif row.order == SubStep.DATA_MIGRATION and row.begin is not None:
+            found.append(Moment(row.begin, State.RUN, text("{} began", names.one(row.node))))
+        elif begin is not None and (done_at := row.done_at) is not None:
+            took = span((done_at - begin).total_seconds())
+            found.append(Moment(done_at, State.OK, text("{} {}, after {}", names.one(row.node), new, took)))
+    if task.ended_at is not None:
+        good = task.status is TaskStatus.SUCCESS
+        found.append(
+            Moment(task.ended_at, State.OK if good else State.BAD, f"The {noun} {'is done' if good else 'stopped'}")
+        )
+    return sorted(found, key=lambda one: one.at, reverse=True)
+
+
+def rules(task: Task) -> Iterator[tuple[str, str]]:
+    """Yield how the task goes from node to node."""
+    most, policy = max(map(len, task.plan.batches), default=1), task.policy
+    yield "Order", "One node at a time" if most == 1 else f"Up to {most} nodes at a time"
+    yield "The data of a node", STRATEGIES[task.strategy][0]
+    if policy.operated:
+        yield "On the hosts", "A person works there" if policy.by_hand else "Your program works there"
+    if policy.canary:
+        yield "First node", "Approved" if task.approved else "Waits for an approval"
+    yield "Hours", " or ".join(map(str, policy.windows)) or "At any time"
+    yield "Waits for calm", _limits(policy) or "No"
+
+
+def _limits(policy: Policy) -> str:
+    limits = {} if policy.gates is None else policy.gates.limits
+    words = (text("{} {}&nbsp;{}", LIMITS[name][0], f"{limit:g}", LIMITS[name][1]) for name, limit in limits.items())
+    return text("While {}", joined(words, ", or ")) if limits else ""
+
+
+def settings_now(task: Task, changes: Sequence[tuple[SettingChange, bool]]) -> str:
+    """Say how many of Shardlift's own changes to the cluster are in place."""
+    left = sum(not restored and bool(change.key) for change, restored in changes)
+    if not left:
+        return "None" if task.status is TaskStatus.RUNNING else "All as before"
+    return (
+        f"{left}, restored at the end"
+        if task.status is TaskStatus.RUNNING
+        else f"{count(left, 'is', 'are')} not restored yet"
+    )
+
+
+def diffs(task: Task) -> dict[str, list[str]]:
+    """Return each change to a configuration file, with the nodes that have got it."""
+    found: dict[str, list[str]] = {}
+    for row in task.steps:
+        if row.order == SubStep.CONFIGURATION_RESTORATION:
+            changed = row.evidence.get("diffs") or row.evidence.get("translated")
+            for diff in changed if isinstance(changed, list) else ():
+                found.setdefault(str(diff), []).append(row.node)
+    return found

@@ -1,0 +1,139 @@
+"""The main card of a page: one sentence, the next step, and a row of facts. Also the facts that all cards share."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from markupsafe import Markup
+
+from shardlift.model import TaskKind, TaskStatus
+from shardlift.model.course import Served
+from shardlift.server.web.views.standing import Standing, State, Trouble
+from shardlift.server.web.views.words import ENGINES, count, ms, release, text
+
+_SLOWER = 1.5  # times as slow as before
+_SLOWER_MS = 20  # and by so much at least
+
+
+@dataclass(frozen=True, slots=True)
+class Button:
+    """`post`: it changes something. `main`: it is a person's next step; a card has at most one.
+
+    `looks`: it only leads to something to look at, so guests have it too.
+    """
+
+    label: str
+    url: str
+    post: bool = False
+    main: bool = False
+    looks: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Fact:
+    label: str
+    answer: str
+    why: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Todo:
+    """A step that a person must take. `code`: text to copy for it."""
+
+    title: str
+    text: str = ""
+    code: str = ""
+    buttons: tuple[Button, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Lead:
+    """`log`: lines, each with its class. `commands`: what a person must run on a host. `error`: text to copy."""
+
+    state: State
+    headline: Markup
+    detail: str = ""
+    buttons: tuple[Button, ...] = ()
+    facts: tuple[Fact, ...] = ()
+    todo: tuple[Todo, ...] = ()
+    log: tuple[tuple[str, str], ...] = ()
+    commands: tuple[str, ...] = ()
+    error: str = ""
+
+
+def must_act(standing: Standing, *, may_act: bool, answer: str = "No", why: str = "") -> Fact:
+    """Return the answer of the work, unless the cluster itself needs a person."""
+    label = "Must you act?" if may_act else "Must an operator act?"
+    if standing.trouble is Trouble.SILENT:
+        return Fact(label, "Yes", "The cluster does not answer")
+    if standing.down:
+        verb = "is" if len(standing.down) == 1 else "are"
+        return Fact(label, "Yes", text("{} {} down", standing.names.some(standing.down), verb))
+    if standing.trouble is Trouble.RED:
+        return Fact(label, "Yes", "The cluster is red")
+    if standing.seen.health is None and answer == "No" and not standing.away:
+        return Fact(label, "Not known yet", "Shardlift is asking the cluster")
+    return Fact(label, answer, why)
+
+
+def users(standing: Standing) -> Fact:
+    """Return whether users notice something."""
+    label, seen = "Are users affected?", standing.seen
+    if seen.health is None:
+        if seen.since is None:
+            return Fact(label, "Not known yet", "Shardlift is asking the cluster")
+        return Fact(label, "Nobody knows", "Shardlift gets no answer; perhaps they get none either")
+    if standing.trouble is Trouble.RED:
+        return Fact(label, "Yes", f"In {count(len(seen.lost), 'index', 'indices')}")
+    before = None if standing.is_idle else standing.course.before
+    if seen.load is not None and (slower := _slower(seen.load, before)):
+        return Fact(label, "Perhaps", slower)
+    if standing.down and seen.health.unassigned:
+        return Fact(
+            label, "No", f"But {count(seen.health.unassigned, 'copy is', 'copies are')} missing: stop no other node"
+        )
+    return Fact(label, "No", _searches(seen.load, before))
+
+
+def _slower(now: Served, before: Served | None) -> str:
+    if now.refused:
+        return f"Nodes have just refused {count(now.refused, 'request')}"
+    usual = before or Served()
+    for what, took, level in (("Searches", now.search_ms, usual.search_ms), ("Writes", now.write_ms, usual.write_ms)):
+        if took is not None and level is not None and took > max(level * _SLOWER, level + _SLOWER_MS):
+            return text("{} take {} instead of {}", what, ms(took), ms(level))
+    return ""
+
+
+def _searches(now: Served | None, before: Served | None) -> str:
+    took, level = (now or Served()).search_ms, (before or Served()).search_ms
+    if took is None:
+        return "Each shard has a copy that answers"
+    if level is None:
+        return text("Searches take {}", ms(took))
+    return text(
+        "Searches take {}, {}", ms(took), "as before" if ms(took) == ms(level) else text("and {} before", ms(level))
+    )
+
+
+def version(standing: Standing) -> Fact:
+    """Return the release, or from which one to which one the task leads."""
+    cluster, task, target = standing.cluster, standing.task, standing.target
+    if task is None or task.kind is not TaskKind.UPGRADING or target is None:
+        return Fact("Version", release(cluster.engine, cluster.version))
+    before = next((node.from_version for node in task.plan.nodes if node.from_version), str(cluster.version))
+    other = cluster.engine is not target.engine and task.status is not TaskStatus.SUCCESS
+    return Fact(
+        "Version",
+        f"{before} to {target.version}",
+        f"{f'{ENGINES[cluster.engine]} to ' if other else ''}{ENGINES[target.engine]}",
+    )
+
+
+def releases(standing: Standing) -> str:
+    """Return which releases the nodes say that they run: `2 nodes run 3.8.0, and 4 run 2.19.4`."""
+    found = sorted({node.release for node in standing.seen.nodes}, reverse=True)
+    counts = [(sum(node.release == one for node in standing.seen.nodes), one[1]) for one in found]
+    if len(counts) == 1:
+        return f"{count(counts[0][0], 'node runs', 'nodes run')} {counts[0][1]}"
+    return ", and ".join(f"{count(number, 'node runs', 'nodes run')} {one}" for number, one in counts)

@@ -1,0 +1,222 @@
+"""The nodes of a task as a picture: a bar over time for each of a few nodes, and a square for each of many."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from statistics import median
+
+from shardlift.model import NodePlan, Plan, StepRow, StepStatus, SubStep, Task, TaskStatus
+from shardlift.planning.moved import bytes_left, bytes_moved
+from shardlift.server.web.views.plots import Axis, Curve, growth, round_up, speed
+from shardlift.server.web.views.standing import Standing, State, Work
+from shardlift.server.web.views.words import count, size, span, text, when
+
+BARS_MAX, NUMBERS_MAX = 24, 299
+PHASES = {
+    "ready": ("gets ready", "Got ready"),
+    "away": ("is away", "Was away"),
+    "back": ("catches up", "Caught up"),
+    "hold": ("waits", "Waited for a person"),
+    "fail": ("has failed", "Failed"),
+}
+_AWAY = range(SubStep.NODE_SHUTDOWN, SubStep.CLUSTER_REJOIN)
+_MINUTE_S = 60
+
+Span = tuple[float, float]
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """A phase of a node. Times are those of the axis."""
+
+    phase: str
+    begin: float
+    end: float
+
+
+@dataclass(frozen=True, slots=True)
+class Lane:
+    """A node. `state`: done, now, bad or later. `word`: the same for people. `plan`: when it should be in work."""
+
+    name: str
+    state: str
+    word: str
+    parts: tuple[Part, ...] = ()
+    plan: Span | None = None
+
+    @property
+    def took_s(self) -> float:
+        """Return its time without that of people."""
+        return sum(part.end - part.begin for part in self.parts if part.phase != "hold")
+
+
+@dataclass(frozen=True, slots=True)
+class Zone:
+    """`squares`: each node with its number in the plan and its class."""
+
+    name: str
+    words: str
+    squares: tuple[tuple[int, str, Lane], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Picture:
+    """Without `axis`, no node has a time yet. `zones`: only for many nodes. `shades`: the legend of their colours."""
+
+    lanes: tuple[Lane, ...]
+    axis: Axis | None
+    curves: tuple[Curve, ...] = ()
+    zones: tuple[Zone, ...] = ()
+    shades: tuple[str, ...] = ()
+
+    @property
+    def away(self) -> list[Part]:
+        """Return when a node was away, for the bands behind curves."""
+        return [] if self.zones else [part for lane in self.lanes for part in lane.parts if part.phase == "away"]
+
+
+def picture(standing: Standing, task: Task, guess_s: Sequence[float] = (), *, squares: bool = False) -> Picture:
+    """Return the picture of a task. `guess_s`: for each batch, while the task has measured nothing itself."""
+    now, expected, done = standing.now.timestamp(), _expected(standing, task, guess_s), set(standing.done)
+    lanes = tuple(
+        _lane(standing, task, node, expected.get(node.name), done=node.name in done) for node in task.plan.nodes
+    )
+    spans = [*((part.begin, part.end) for lane in lanes for part in lane.parts), *expected.values()]
+    zones, shades = _zones(standing, lanes) if squares or len(lanes) > BARS_MAX else ((), ())
+    if not spans:
+        return Picture(lanes, None, (), zones, shades)
+    begin, end = min(one[0] for one in spans), max(one[1] for one in spans)
+    lasts = task.status is TaskStatus.RUNNING and task.begun_at is not None
+    axis = Axis.over(begin, max(end, now), now) if lasts else Axis.over(begin, end)
+    return Picture(lanes, axis, tuple(_curves(standing, task, lanes, axis)), zones, shades)
+
+
+def planned(plan: Plan, batches_s: Sequence[float]) -> Picture:
+    """Return the picture of a plan that has not begun."""
+    spans = _one_after_the_other(plan, batches_s, 0)
+    lanes = tuple(Lane(node.name, "later", _moves(node), plan=spans[node.name]) for node in plan.nodes)
+    return Picture(lanes, Axis.over(0, sum(batches_s), relative=True))
+
+
+def _moves(node: NodePlan) -> str:
+    if node.repair:
+        return "is repaired"
+    return text("gives {}", size(node.leaving.size_bytes)) if node.leaving and node.leaving.copies else "keeps its data"
+
+
+def _expected(standing: Standing, task: Task, guess_s: Sequence[float]) -> dict[str, Span]:
+    """Return when each node should be in work. Nothing while that depends on a person or on the load."""
+    if standing.work not in {Work.RUNS, Work.WINDOW} or standing.trouble is not None:
+        return {}
+    begin = max(standing.now, task.hold_until or standing.now).timestamp()
+    guessed = guess_s if task.begun_at is None and standing.work is Work.WINDOW else ()
+    return _one_after_the_other(task.plan, guessed if standing.eta is None else standing.eta.batches_s, begin)
+
+
+def _one_after_the_other(plan: Plan, batches_s: Sequence[float], begin: float) -> dict[str, Span]:
+    spans: dict[str, Span] = {}
+    for batch, left_s in zip(plan.batches, batches_s, strict=False):
+        spans |= {node.name: (begin, begin + left_s) for node in batch if left_s}
+        begin += left_s
+    return spans
+
+
+def _lane(standing: Standing, task: Task, node: NodePlan, plan: Span | None, *, done: bool) -> Lane:
+    rows = [row for row in task.steps_of(node.name) if row.begin is not None and row.status is not StepStatus.WAITING]
+    parts = _parts(rows, task, node, (task.ended_at or standing.now).timestamp())
+    if done:
+        return Lane(node.name, "done", span(parts[-1].end - parts[0].begin) if parts else "done", parts)
+    if any(row.status is StepStatus.FAILED for row in rows):
+        return Lane(node.name, "bad", PHASES["fail"][0], parts)
+    if parts and task.status is TaskStatus.RUNNING:
+        gives = rows[-1].order == SubStep.DATA_MIGRATION and node.leaving is not None and node.leaving.copies > 0
+        return Lane(node.name, "now", "gives data" if gives else PHASES[parts[-1].phase][0], parts, plan)
+    if plan is not None:
+        return Lane(
+            node.name, "later", text("about {}", when(datetime.fromtimestamp(plan[0], UTC), standing.now)), (), plan
+        )
+    return Lane(node.name, "later", "as before" if standing.is_idle else "waits", parts)
+
+
+def _parts(rows: Sequence[StepRow], task: Task, node: NodePlan, until: float) -> tuple[Part, ...]:
+    """Join sub-steps to phases. A retried sub-step keeps its first begin, so each begins where the last ended."""
+    parts: list[Part] = []
+    for row in rows:
+        assert row.begin is not None, "only such rows"
+        end = done_at.timestamp() if (done_at := row.done_at) else until
+        for phase, to in _phases(row, task, node, end):
+            begin = parts[-1].end if parts else row.begin.timestamp()
+            if parts and parts[-1].phase == phase:
+                begin = parts.pop().begin
+            parts.append(Part(phase, begin, max(to, begin)))
+    return tuple(parts)
+
+
+def _phases(row: StepRow, task: Task, node: NodePlan, end: float) -> Iterator[tuple[str, float]]:
+    if row.status is StepStatus.FAILED:
+        yield "fail", end
+    elif row.order == SubStep.NODE_SHUTDOWN and task.policy.by_hand:  # the node runs until a person stops it
+        yield "hold", end
+    elif row.order == SubStep.CLUSTER_REJOIN and node.canary and row.approved_at is not None:
+        yield from (("hold", row.approved_at.timestamp()), ("back", end))
+    elif row.order == SubStep.CLUSTER_REJOIN and node.canary and not task.approved:
+        yield "hold", end
+    else:
+        yield "away" if row.order in _AWAY else "ready" if row.order < _AWAY.start else "back", end
+
+
+def _curves(standing: Standing, task: Task, lanes: Sequence[Lane], axis: Axis) -> Iterator[Curve]:
+    course, until = standing.course, min(standing.now, task.ended_at or standing.now).timestamp()
+    if len(lanes) > BARS_MAX and task.begun_at is not None:
+        ends = sorted(lane.parts[-1].end for lane in lanes if lane.state == "done" and lane.parts)
+        each = len(ends) // 100 + 1
+        done = [(task.begun_at.timestamp(), 0), *((end, at) for at, end in enumerate(ends, 1) if at % each == 0)]
+        last = max((lane.plan[1] for lane in lanes if lane.plan), default=None)
+        expected = [] if last is None else [(until, len(ends)), (last, len(lanes))]
+        yield growth(
+            "Nodes done", axis, [*done, (until, len(ends))], expected, now=str(len(ends)), note=f"of {len(lanes)}"
+        )
+    moved, left = bytes_moved(task), bytes_left(task) if task.status is TaskStatus.RUNNING else 0
+    if (
+        task.begun_at is not None
+        and course.points
+        and any(node.leaving and node.leaving.size_bytes for node in task.plan.nodes)
+    ):
+        so_far = [(task.begun_at.timestamp(), 0), *((one.at.timestamp(), one.bytes_moved) for one in course.points)]
+        last = max((lane.plan[1] for lane in lanes if lane.plan), default=None)
+        rest = [(until, moved), (last, moved + left)] if last is not None and left else []
+        note = text("{} in all", size(moved + left)) if left else ""
+        yield growth("Data moved", axis, [*so_far, (until, moved)], rest, now=size(moved), note=note)
+    now = standing.seen.load if task.status is TaskStatus.RUNNING else None
+    searches = speed("Searches", course, lambda load: load.search_ms, axis, now)
+    yield from filter(None, (searches, speed("Writes", course, lambda load: load.write_ms, axis, now)))
+
+
+def _zones(standing: Standing, lanes: Sequence[Lane]) -> tuple[tuple[Zone, ...], tuple[str, ...]]:
+    """Return the squares by zone. The darker a node, the longer it took."""
+    times = [lane.took_s for lane in lanes if lane.state == "done"]
+    usual_s = median(times) if times else 0
+    unit_s = round_up(usual_s) if usual_s < _MINUTE_S else round_up(usual_s / _MINUTE_S) * _MINUTE_S
+    limits = (unit_s, 2 * unit_s, 3 * unit_s)
+    where: Mapping[str, str] = {node.name: node.zone for node in standing.cluster.nodes}
+    found: dict[str, list[tuple[int, str, Lane]]] = {}
+    for number, lane in enumerate(lanes, 1):
+        shade = f"s{1 + sum(lane.took_s > limit for limit in limits)}" if lane.state == "done" else lane.state
+        found.setdefault(where.get(lane.name, ""), []).append((number, shade, lane))
+    zones = tuple(
+        Zone(
+            name,
+            f"{sum(lane.state == 'done' for _, _, lane in squares)} of {count(len(squares), 'node')} done",
+            tuple(squares),
+        )
+        for name, squares in sorted(found.items())
+    )
+    return zones, (text("done in {}", span(limits[0])), *map(span, limits[1:]), "longer") if times else ()
+
+
+def step_state(row: StepRow) -> State:
+    """Return the icon of a sub-step."""
+    states = {StepStatus.WAITING: State.WAIT, StepStatus.RUNNING: State.RUN, StepStatus.SUCCESS: State.OK}
+    return states.get(row.status, State.BAD)

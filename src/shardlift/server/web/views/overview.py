@@ -1,0 +1,205 @@
+"""The list of all clusters: those that need a person first, and those that need nothing in groups."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any
+
+from shardlift.model import Health, Image, TaskKind, WaitKind
+from shardlift.server.web.views.cluster_lead import too_old
+from shardlift.server.web.views.standing import Standing, State, Trouble, Work
+from shardlift.server.web.views.task_lead import cause_of, ends_in_s
+from shardlift.server.web.views.words import NOUNS, about, at_time, count, release, text, when
+
+ROWS_MAX, _PAGE = 50, 100
+# The filters by their name in the URL: their icon, their words, and the states that they show.
+FILTERS: Mapping[str, tuple[State, str, frozenset[State]]] = {
+    "failed": (State.BAD, "in trouble", frozenset({State.BAD})),
+    "you": (State.YOU, "wait for {}", frozenset({State.YOU})),
+    "running": (State.RUN, "in work", frozenset({State.RUN, State.WAIT})),
+    "unknown": (State.UNKNOWN, "not known yet", frozenset({State.UNKNOWN})),
+    "new": (State.NEW, "can be upgraded", frozenset({State.NEW})),
+    "ok": (State.OK, "up to date", frozenset({State.OK})),
+}
+_URGENCY = tuple(State)
+_ORDERS: Mapping[str, Callable[[Standing], Any]] = {
+    "urgency": lambda one: (_URGENCY.index(one.state), one.trouble is None),
+    "name": lambda _one: 0,
+    "version": lambda one: (one.cluster.engine, one.cluster.version),
+    "nodes": lambda one: -len(one.cluster.nodes),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """A cluster in the list. `strong`: the beginning of `now`. `act`: the link to a person's next step."""
+
+    standing: Standing
+    url: str
+    strong: str
+    now: str
+    version: str
+    act: str
+
+    @property
+    def done(self) -> int | None:
+        """Return how many nodes the present task has done, None without one."""
+        in_work = self.standing.task is not None and self.url.startswith("/tasks/")
+        return len(self.standing.done) if in_work else None
+
+
+@dataclass(frozen=True, slots=True)
+class Group:
+    """Clusters of one release that need nothing. `newer`: where they can go."""
+
+    release: str
+    newer: Image | None
+    members: tuple[Standing, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Overview:
+    """`counts`: by the name of each filter that shows any. `state`: the most urgent of all."""
+
+    headline: str
+    state: State
+    total: int
+    counts: Mapping[str, int]
+    rows: tuple[Row, ...]
+    groups: tuple[Group, ...]
+    page: int
+    pages: int
+    order: str
+
+
+def overview(standings: Sequence[Standing], query: Mapping[str, str], *, may_act: bool) -> Overview:
+    """Return the list. `query` may have `search`, `filter`, `sort`, `group` (`version` or `none`) and `page`."""
+    states = Counter(one.state for one in standings)
+    counts = {name: number for name, (_, _, shown) in FILTERS.items() if (number := sum(states[one] for one in shown))}
+    words, wanted = query.get("search", "").lower().split(), FILTERS.get(query.get("filter", ""))
+    found = [
+        one
+        for one in standings
+        if all(word in f"{one.cluster.name} {one.cluster.engine} {one.cluster.version}".lower() for word in words)
+        and (wanted is None or one.state in wanted[2])
+    ]
+    order = query["sort"] if query.get("sort") in _ORDERS else "urgency"
+    found.sort(key=lambda one: (_ORDERS[order](one), one.cluster.name))
+    grouped = query.get("group", "version" if len(found) > ROWS_MAX else "none") == "version"
+    single = [one for one in found if not (grouped and _needs_nothing(one))]
+    pages = max(math.ceil(len(single) / _PAGE), 1)
+    asked = query.get("page", "")
+    page = min(max(int(asked[:9]) if asked.isdecimal() else 1, 1), pages)
+    return Overview(
+        headline=_headline(counts, len(standings), "you" if may_act else "an operator"),
+        state=min(states, key=_URGENCY.index, default=State.OK),
+        total=len(standings),
+        counts=counts,
+        rows=tuple(row(one, may_act=may_act) for one in single[(page - 1) * _PAGE : page * _PAGE]),
+        groups=_groups([one for one in found if grouped and _needs_nothing(one)]),
+        page=page,
+        pages=pages,
+        order=order,
+    )
+
+
+def _headline(counts: Mapping[str, int], total: int, you: str) -> str:
+    said = {"failed": ("is in trouble", "are in trouble"), "you": (f"waits for {you}", f"wait for {you}")}
+    if not counts.keys() & said.keys():
+        said = {"running": ("is in work", "are in work"), "unknown": ("has not answered yet", "have not answered yet")}
+    parts = [(counts[name], forms[counts[name] > 1]) for name, forms in said.items() if name in counts]
+    if not parts:
+        none = "Your cluster needs nothing" if total == 1 else f"None of {total} clusters needs anything"
+        return f"{none}, and {counts['new']} can be upgraded" if "new" in counts and total > 1 else none
+    first = f"{parts[0][0]} of {count(total, 'cluster')} {parts[0][1]}"
+    return ", and ".join((first, *(f"{number} {words}" for number, words in parts[1:])))
+
+
+def _needs_nothing(one: Standing) -> bool:
+    green = one.seen.health is not None and one.seen.health.status is Health.GREEN
+    return one.state in {State.NEW, State.OK} and green and not _is_mixed(one)
+
+
+def _is_mixed(one: Standing) -> bool:
+    return len({node.release for node in one.seen.nodes}) > 1
+
+
+def _groups(standings: Sequence[Standing]) -> tuple[Group, ...]:
+    found: dict[tuple[str, Image | None], list[Standing]] = {}
+    for one in standings:
+        found.setdefault((release(one.cluster.engine, one.cluster.version), one.newer), []).append(one)
+    groups = (Group(name, newer, tuple(members)) for (name, newer), members in found.items())
+    return tuple(sorted(groups, key=lambda group: (group.newer is None, -len(group.members), group.release)))
+
+
+def row(one: Standing, *, may_act: bool) -> Row:
+    cluster, task, target = one.cluster, one.task, one.target
+    url, version = f"/clusters/{cluster.id}", release(cluster.engine, cluster.version)
+    if task is not None and not one.is_idle and one.work not in {Work.PATH_WAITS, Work.PATH_BLOCKED, Work.INCOMPLETE}:
+        url = f"/tasks/{task.id}"
+        if task.kind is TaskKind.UPGRADING and target is not None:
+            same = target.engine is cluster.engine
+            version += f" to {target.version if same else release(target.engine, target.version)}"
+    strong, now, act = _trouble(one) if one.trouble is not None and one.work is not Work.FAILED else _work(one, may_act)
+    return Row(one, url, strong, now, version, act if may_act else "")
+
+
+def _trouble(one: Standing) -> tuple[str, str, str]:
+    if one.trouble is Trouble.SILENT:
+        return "Does not answer", text("since {}", when(one.seen.since or one.seen.at, one.now)), "See why"
+    if one.trouble is Trouble.RED:
+        return (
+            "Red:",
+            f"{count(sum(one.seen.lost.values()), 'shard has', 'shards have')} no copy, so searches there fail",
+            "See why",
+        )
+    return text("{} {} down", one.names.some(one.down), "is" if len(one.down) == 1 else "are"), "", "Repair it"
+
+
+def _work(one: Standing, may_act: bool) -> tuple[str, str, str]:
+    task, path, your = one.task, one.path, "your" if may_act else "an"
+    if one.is_idle:
+        return "", _idle(one), "See the plan" if one.state is State.NEW else ""
+    if path is not None and one.work in {Work.PATH_WAITS, Work.PATH_BLOCKED}:
+        step = f"step {path.begun} of {len(path.hops)} is done" if path.begun else "it has not begun"
+        if one.work is Work.PATH_BLOCKED:
+            why = "indices are too old" if too_old(one) else "something must be fixed"
+            return f"Waits for {'you' if may_act else 'an operator'}:", f"{step}, and {why}", "Open"
+        queued = path.waits is not None and path.waits.kind is WaitKind.QUEUE and path.waits.evidence.get("before")
+        return "", f"Begins after {queued}" if queued else f"Goes on by itself; {step}", ""
+    if task is None or one.work is Work.INCOMPLETE:
+        return "Is not complete:", "its creation or deletion runs, or has broken off", "Open"
+    node, left_s = one.names.one(task.shown_node or ""), ends_in_s(one)
+    runs = f"The {NOUNS[task.kind]} runs"
+    if left_s is not None:
+        runs = text("Done in {} ({})", about(left_s), when(one.now + timedelta(seconds=left_s), one.now))
+    opens = at_time(task.hold_until, one.now) if task.hold_until else ""
+    cause = one.names.short(cause_of(one.failure)) if one.failure else ""
+    return {
+        Work.FAILED: (text("Failed at {}:", node), cause, "See why"),
+        Work.APPROVAL: (f"Waits for {your} approval", "of the first node", "Review"),
+        Work.BY_HAND: ("Waits for work", text("on {}", node), "Get the command"),
+        Work.PAUSED: ("Paused", "until someone resumes it", "Open"),
+        Work.PAUSES: ("", text("Pauses after {}", node), ""),
+        Work.ENDS: ("", "Ends at the next safe point", ""),
+        Work.WINDOW: ("", text("Continues by itself {}", opens), ""),
+        Work.LIMITS: ("", "Continues by itself when it is calm again", ""),
+        Work.QUEUE: ("", "Continues by itself when it is its turn", ""),
+        Work.UNREACHED: ("", "Waits until Shardlift reaches it or its host again", ""),
+    }.get(one.work, ("", runs, ""))
+
+
+def _idle(one: Standing) -> str:
+    health = one.seen.health
+    if health is None:
+        return "Has not answered yet"
+    if _is_mixed(one):
+        return "Runs two versions"
+    if health.status is not Health.GREEN:
+        missing = count(health.unassigned + health.initializing, "copy is", "copies are")
+        return f"{health.status.capitalize()}: {missing} missing"
+    return "Up to date" if one.newer is None else f"{one.newer.version} is there for it"

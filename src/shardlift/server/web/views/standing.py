@@ -1,0 +1,219 @@
+"""How one cluster stands now. All pages take their answers from here, so they cannot contradict each other."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from enum import Enum, StrEnum, auto
+from functools import cached_property
+
+from shardlift.model import (
+    Cluster,
+    ClusterStatus,
+    Health,
+    Image,
+    StepRow,
+    StepStatus,
+    SubStep,
+    Task,
+    TaskStatus,
+    UpgradePath,
+    UpgradePathStatus,
+    WaitKind,
+)
+from shardlift.model.course import Course
+from shardlift.planning.eta import Eta, eta
+from shardlift.server.web.views.words import Names
+from shardlift.service.monitor import Reading
+
+_ELECTION = timedelta(seconds=30)  # while a node is away, a cluster may be without a master for a moment
+_TURNS = (SubStep.NODE_SHUTDOWN, SubStep.CLUSTER_REJOIN)
+
+
+class State(StrEnum):
+    """The most urgent first. Each has its own icon, so colour is never alone."""
+
+    BAD = "bad"
+    YOU = "you"
+    RUN = "run"
+    WAIT = "wait"
+    UNKNOWN = "info"
+    NEW = "new"
+    OK = "ok"
+
+
+class Trouble(Enum):
+    """What is wrong with the cluster itself."""
+
+    SILENT = auto()
+    RED = auto()
+    DOWN = auto()
+
+
+class Work(Enum):
+    """Where the work of Shardlift on the cluster is.
+
+    STOPPED: a task has ended early, and nobody can retry it. PATH_WAITS, PATH_BLOCKED: before or between the tasks of
+    an upgrade path. UNREACHED: a task cannot reach the cluster or a host.
+    """
+
+    NONE = auto()
+    INCOMPLETE = auto()
+    RUNS = auto()
+    PAUSES = auto()
+    ENDS = auto()
+    WINDOW = auto()
+    LIMITS = auto()
+    QUEUE = auto()
+    UNREACHED = auto()
+    APPROVAL = auto()
+    BY_HAND = auto()
+    PAUSED = auto()
+    FAILED = auto()
+    STOPPED = auto()
+    DONE = auto()
+    PATH_WAITS = auto()
+    PATH_BLOCKED = auto()
+
+
+_WAITS = {
+    WaitKind.APPROVAL: Work.APPROVAL,
+    WaitKind.HOST: Work.BY_HAND,
+    WaitKind.PAUSE: Work.PAUSED,
+    WaitKind.GATES: Work.LIMITS,
+    WaitKind.WINDOW: Work.WINDOW,
+    WaitKind.QUEUE: Work.QUEUE,
+}
+_STATES = {
+    Work.FAILED: State.BAD,
+    **dict.fromkeys((Work.INCOMPLETE, Work.APPROVAL, Work.BY_HAND, Work.PAUSED, Work.PATH_BLOCKED), State.YOU),
+    **dict.fromkeys((Work.RUNS, Work.PAUSES, Work.ENDS), State.RUN),
+    **dict.fromkeys((Work.WINDOW, Work.LIMITS, Work.QUEUE, Work.UNREACHED, Work.PATH_WAITS), State.WAIT),
+}
+
+
+@dataclass(frozen=True)
+class Standing:
+    """`task`: the cluster's newest one, or one that is `superseded`. `target`: its release, None if that is unknown.
+
+    `path`: the upgrade path that runs, or that of the task. `newer`: the newest release that one upgrade leads to.
+    """
+
+    cluster: Cluster
+    seen: Reading
+    now: datetime
+    task: Task | None = None
+    target: Image | None = None
+    path: UpgradePath | None = None
+    newer: Image | None = None
+    course: Course = field(default_factory=Course)
+    superseded: bool = False
+
+    @cached_property
+    def names(self) -> Names:
+        return Names(self.cluster)
+
+    @cached_property
+    def work(self) -> Work:
+        task, path = self.task, self.path
+        if self.cluster.status is not ClusterStatus.AVAILABLE:
+            return Work.INCOMPLETE
+        if task is not None and task.status is TaskStatus.RUNNING:
+            return _running(task)
+        between = task is None or task.status is TaskStatus.SUCCESS or (path is not None and not path.begun)
+        left = path is not None and path.status is UpgradePathStatus.RUNNING and path.begun < len(path.hops)
+        if path is not None and left and between and not self.superseded:
+            blocked = path.waits is not None and path.waits.kind is WaitKind.HOP_BLOCKED
+            return Work.PATH_BLOCKED if blocked else Work.PATH_WAITS
+        if task is None or task.status is TaskStatus.SUCCESS:
+            return Work.NONE if task is None else Work.DONE
+        retried = task.status is TaskStatus.FAILED and not task.aborting and not self.superseded
+        return Work.FAILED if retried else Work.STOPPED
+
+    @cached_property
+    def trouble(self) -> Trouble | None:
+        seen = self.seen
+        if self.work is Work.INCOMPLETE or (seen.health is None and seen.since is None):
+            return None
+        if seen.health is None:
+            return None if self.away and seen.since and self.now - seen.since < _ELECTION else Trouble.SILENT
+        if seen.health.status is Health.RED and seen.lost:
+            return Trouble.RED
+        return Trouble.DOWN if self.down else None
+
+    @cached_property
+    def state(self) -> State:
+        if self.trouble is not None:
+            return State.BAD
+        if self.work in _STATES:
+            return _STATES[self.work]
+        if self.seen.health is None:
+            return State.UNKNOWN
+        return State.OK if self.newer is None else State.NEW
+
+    @property
+    def is_idle(self) -> bool:
+        return self.work in {Work.NONE, Work.DONE, Work.STOPPED}
+
+    @cached_property
+    def away(self) -> frozenset[str]:
+        """Return the nodes that a running task has stopped, or is going to repair."""
+        task = self.task
+        if task is None or task.status is not TaskStatus.RUNNING:
+            return frozenset()
+        stopped = {row.node for row in task.steps if row.order == SubStep.NODE_SHUTDOWN and row.begin is not None}
+        return frozenset(stopped | {node.name for node in task.plan.nodes if node.repair}) - set(task.completed)
+
+    @cached_property
+    def down(self) -> tuple[str, ...]:
+        """Return the nodes that the cluster misses, although no task has them in work."""
+        if self.seen.health is None or self.work is Work.INCOMPLETE:
+            return ()
+        there = {node.name for node in self.seen.nodes}
+        missing = (node.name for node in self.cluster.nodes if node.name not in there and node.name not in self.away)
+        if self.superseded and self.cluster.busy_with is not None:
+            return ()  # the page of the newer task knows which are away
+        return tuple(name for name in missing if not self._is_back_since_reading(name))
+
+    def _is_back_since_reading(self, node: str) -> bool:
+        if self.task is None:
+            return False
+        rows = self.task.steps_of(node)
+        back = rows[SubStep.CLUSTER_REJOIN] if len(rows) == len(SubStep) else None
+        at = self.task.ended_at if back is None else back.end if back.status is StepStatus.SUCCESS else None
+        return at is not None and self.seen.at < at
+
+    @cached_property
+    def eta(self) -> Eta | None:
+        return None if self.task is None else eta(self.task, self.now)
+
+    @cached_property
+    def failure(self) -> StepRow | None:
+        """Return the sub-step that has failed."""
+        return next((row for row in self.task.steps if row.status is StepStatus.FAILED), None) if self.task else None
+
+    @cached_property
+    def done(self) -> tuple[str, ...]:
+        """Return the nodes on which no work is left. The journal ends the last one only with the task."""
+        if self.task is None:
+            return ()
+        if self.task.status is TaskStatus.SUCCESS:
+            return self.task.total
+        return (*self.task.completed, *(row.node for row in self.task.steps if row.work_done))
+
+
+def _running(task: Task) -> Work:
+    if task.aborting:
+        return Work.ENDS
+    if task.waits is not None and task.waits.kind in _WAITS:
+        return _WAITS[task.waits.kind]
+    if task.between_nodes is not None:
+        return Work.UNREACHED
+    return Work.PAUSES if task.paused else Work.RUNS
+
+
+def last_turn(task: Task) -> datetime:
+    """Return when the task last changed which nodes are in the cluster. A reading from before is out of date."""
+    ends = (row.end for row in task.steps if row.order in _TURNS)
+    approval = (row.begin for row in task.steps if row.order == SubStep.CLUSTER_REJOIN)
+    return max(at for at in (task.created_at, task.ended_at, *ends, *approval) if at is not None)

@@ -1,0 +1,71 @@
+"""The first new node beside old ones, so that a person has something to judge it by."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from http import HTTPStatus
+
+from shardlift.engine.protocol import Engine
+from shardlift.errors import EngineError, ShardliftError
+from shardlift.execution.backend import Backend
+from shardlift.hosts.kinds import kind_of
+from shardlift.model import Cluster
+
+LOG_LINES = 200
+_OLD_MAX = 2
+_NO_RIGHT = {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN}
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """By the names of the canary and of a few old nodes. What Shardlift cannot read is missing.
+
+    `search_ms`: of one small search in `index` through each node; None if it failed. `index` is None if the cluster has
+    none, or if the login may not search.
+    """
+
+    index: str | None
+    search_ms: Mapping[str, float | None]
+    logs: Mapping[str, tuple[str, ...]]
+
+
+async def compare(backend: Backend, cluster: Cluster, canary: str, last: Comparison | None) -> Comparison:
+    """Search through the canary and through old nodes of its kind, and read their logs. Raises EngineError."""
+    new = cluster.node(canary)
+    old = sorted((one for one in cluster.nodes if one is not new), key=lambda one: one.roles != new.roles)
+    nodes, logs = (new, *old[:_OLD_MAX]), {}
+    for node in nodes:
+        with suppress(ShardliftError):
+            logs[node.name] = await backend.hosts(cluster).log_tail(node, LOG_LINES)
+    logs = {name: lines for name, lines in logs.items() if lines}
+    if not kind_of(cluster.driver).real:
+        return Comparison(None, {}, logs)
+    async with backend.engine(cluster) as engine:
+        index = await _an_index(engine) if last is None else last.index
+        times = None if index is None else await _searches(engine, index, [node.name for node in nodes])
+    return Comparison(None if times is None else index, times or {}, logs)
+
+
+async def _an_index(engine: Engine) -> str | None:
+    """Return an open index of the users with few shards."""
+    found = [one for one in (await engine.observe()).indices if not (one.closed or one.system or one.name[:1] == ".")]
+    return min(found, key=lambda one: (one.searchable_snapshot, one.primaries, one.name)).name if found else None
+
+
+async def _searches(engine: Engine, index: str, nodes: Sequence[str]) -> dict[str, float | None] | None:
+    """Return the time through each node. None if the login may not search: each refusal fills a security log."""
+    times: dict[str, float | None] = {}
+    for node in nodes:
+        try:
+            await engine.search_through(node, index)  # opens the connection
+            begun_s = time.monotonic()
+            await engine.search_through(node, index)
+            times[node] = (time.monotonic() - begun_s) * 1000
+        except EngineError as error:
+            if error.status in _NO_RIGHT and not times:
+                return None
+            times[node] = None
+    return times
