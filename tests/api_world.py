@@ -64,11 +64,11 @@ class World:
         return await self.service.task(task.id)
 
 
-async def add_cluster(api: ApiClient, owner: Credentials, name: str, *zones: str) -> Cluster:
+async def add_cluster(api: ApiClient, owner: Credentials, name: str, *zones: str, image: str = OLD) -> Cluster:
     """Create a green cluster of three nodes and one index without a snapshot."""
     nodes = (NodeGroup(InstanceType.ESS, 3),)
     data = Simulation(data_bytes=2**20, indices=1, speed=10_000)
-    request = CreateCluster(owner.project_id, name, OLD, nodes, zones, driver="sim", simulation=data)
+    request = CreateCluster(owner.project_id, name, image, nodes, zones, driver="sim", simulation=data)
     return await api.service.create_cluster(request)
 
 

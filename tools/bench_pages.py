@@ -22,7 +22,7 @@ import psutil
 from shardlift.cli.session import own_server
 
 _START_S = 120
-_FIRST_BYTES = 5000  # the first event has all regions
+_FIRST_BYTES = 5000  # the first event has the whole page
 
 
 def command(home: Path, *words: str) -> dict[str, object]:
@@ -41,7 +41,7 @@ async def look(url: str, cookie: str, received: list[int], number: int) -> None:
     parts = urlsplit(url)
     reader, writer = await asyncio.open_connection(parts.hostname, parts.port)
     headers = f"Host: {parts.netloc}\r\nAccept: text/event-stream\r\nCookie: {cookie}\r\n\r\n"
-    asked = f"GET {parts.path}?{parts.query} HTTP/1.1\r\n{headers}"
+    asked = f"GET {parts.path} HTTP/1.1\r\n{headers}"
     writer.write(asked.encode())
     while content := await reader.read(65_536):
         received[number] += len(content)
@@ -84,7 +84,7 @@ def run(home: Path, given: argparse.Namespace) -> None:
         link = str(command(home, "open")["url"])
         with httpx.Client(follow_redirects=False) as client:
             cookie = client.get(link).headers["set-cookie"].partition(";")[0]
-        page, process = f"{link.partition('/enter')[0]}/live/tasks/{task}?have=", psutil.Process(server.pid)
+        page, process = f"{link.partition('/enter')[0]}/live/tasks/{task}", psutil.Process(server.pid)
         alone, _ = asyncio.run(measure(page, cookie, 0, given.seconds, process))
         share, moved = asyncio.run(measure(page, cookie, given.pages, given.seconds, process))
     finally:

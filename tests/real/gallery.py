@@ -77,11 +77,11 @@ class Gallery:
         self._fault("invoices", "dies", 3)
         return "/clusters/invoices"
 
-    def running(self, nodes: int = 12, done: int = 1) -> str:
-        self._create("search-prod", nodes, speed=2, data_bytes=4 * 2**30, indices=nodes)
+    def running(self, nodes: int = 12, done: int = 0) -> str:
+        self._create("search-prod", nodes, speed=1, data_bytes=4 * 2**30, indices=nodes)
         return self._upgrade("search-prod", lambda task: task["nodes_completed"] >= done, strategy="drain")
 
-    def hundred(self, done: int = 1) -> str:
+    def hundred(self, done: int = 0) -> str:
         self._create("warehouse", 100, speed=3, indices=20)
         return self._upgrade("warehouse", lambda task: task["nodes_completed"] >= done)
 

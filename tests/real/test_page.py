@@ -1,109 +1,268 @@
-"""People use the page in a real browser: clicks, phones, many tabs, lost servers, and rights."""
+"""People use the page in a real browser: each state by clicks, phones, many tabs, lost servers, and guests."""
 
 from __future__ import annotations
 
 import re
+from pathlib import Path
 
-from axe_playwright_python.sync_playwright import Axe
-from playwright.sync_api import Browser, BrowserContext, Page, expect
+from playwright.sync_api import Browser, BrowserContext, Locator, Page, expect
 
+from tests.real.gallery import Gallery, closed_window, node, until
 from tests.real.site import Site
+from tests.rest_cluster import Member, RestCluster, serving
 
-PATIENCE_MS = 180_000
-
-
-def headline(page: Page) -> str:
-    return page.locator("#state h1").inner_text()
+expect.set_options(timeout=180_000)  # this machine may run other tests
 
 
 def see(page: Page, words: str) -> None:
     """Wait until the large sentence has these words."""
-    expect(page.locator("#state h1")).to_contain_text(words, timeout=PATIENCE_MS)
+    expect(page.locator("h1")).to_contain_text(words)
 
 
-def test_an_upgrade_by_clicks(site: Site, context: BrowserContext) -> None:
-    """Check, start, retry, approve, pause and resume."""
-    site.create("books", speed=3)  # slow enough to pause it
-    site.run("fault", "add", "books", "step", "--order", "7", "--times", "1", "--message", "the disk is full")
+def fact(page: Page, label: str) -> Locator:
+    return page.locator("#facts div", has_text=label).locator("dd")
+
+
+def press(page: Page, name: str) -> None:
+    """Click the button or the link that looks like one."""
+    page.locator("main .btn:visible").filter(has_text=re.compile(rf"^\s*{re.escape(name)}")).first.click()
+
+
+def follow(page: Page, name: str) -> None:
+    page.get_by_role("link", name=name, exact=True).first.click()
+
+
+def task_of(site: Site, page: Page) -> dict:
+    return site.ask("GET", f"tasks/{page.url.rpartition('/')[2]}")
+
+
+def versions(site: Site, cluster: str) -> list[str | None]:
+    return [one["version"] for one in site.ask("GET", f"clusters/{cluster}")["nodes"]]
+
+
+def test_a_first_visit_leads_to_a_real_cluster_or_a_simulated_one(site: Site, context: BrowserContext) -> None:
+    cluster = RestCluster([Member(f"data-{at}") for at in range(3)])
+    with serving(cluster) as url:
+        cluster.http_address = url.removeprefix("http://")
+        page = site.sign_in(context)
+        page.get_by_label("Address of a node").fill(f"{url.replace('http', 'ftp')}")
+        page.get_by_label("User", exact=True).fill("ops")
+        page.get_by_label("Password", exact=True).fill("open sesame")
+        press(page, "Check this cluster")
+        expect(page.locator("[name=url]")).to_have_attribute("aria-invalid", "true")
+        expect(page.get_by_label("User", exact=True)).to_have_value("ops")
+        assert "sesame" not in page.content()
+
+        page.get_by_label("Address of a node").fill(url)
+        page.get_by_label("Password", exact=True).fill("open sesame")
+        press(page, "Check this cluster")
+        see(page, "books can go to OpenSearch 3.8.0")
+        assert site.ask("GET", "clusters")["total"] == 0, "a check stores nothing"
+        press(page, "Add this cluster")
+        see(page, "books is well")
+        press(page, "See the plan")
+        expect(page.get_by_label("wait for my approval")).to_be_checked()
+        expect(page.locator("#plan")).to_contain_text("It says which command to run")
+
+        follow(page, "books")
+        follow(page, "Remove it from Shardlift")
+        page.get_by_label("To confirm").fill("books")
+        press(page, "Remove it")
+    press(page, "Start the simulation")
+    see(page, "trial can go to OpenSearch 3.8.0 now")
+    assert len(versions(site, "trial")) == 6
+
+
+def plan_and_start(page: Page) -> None:
+    """A mistake stands beside its field, and Enter starts nothing."""
+    follow(page, "books")
+    press(page, "See the plan")
+    page.locator("[name=image]").select_option("opensearch:3.4.0")
+    page.get_by_label("wait for my approval").check()
+    page.get_by_label("searches take longer").fill("-5")
+    page.get_by_label("searches take longer").press("Enter")
+    expect(page.locator("#error-search_latency_ms")).to_have_text("It cannot be -5. Give a number, 0 or more.")
+    expect(page.get_by_label("wait for my approval")).to_be_checked()
+    page.get_by_label("searches take longer").fill("")
+    press(page, "Update the plan")
+    see(page, "books can go to OpenSearch 3.4.0 now")
+    expect(page.locator("h1")).to_be_in_viewport()
+    press(page, "Start the upgrade")
+
+
+def test_an_upgrade_by_clicks(site: Site, context: BrowserContext, tmp_path: Path) -> None:
+    """Check, start, approve, pause, resume, fail, retry, and the report."""
+    site.create("books", speed=2)  # slow enough to pause it
+    site.create("shelf")
     page = site.sign_in(context)
-    page.get_by_role("link", name="books", exact=True).click()
-    page.get_by_role("link", name="Upgrade this cluster").click()
-    page.get_by_label("opensearch:3.4.0").check()
-    page.get_by_label("Upgrade one node first").check()
-    assert page.get_by_role("button", name="Start this upgrade").count() == 0, "nobody has seen the plan yet"
-    page.get_by_role("button", name="Check").click()
-    expect(page.get_by_role("heading", name="It can be upgraded now.")).to_be_visible()
-    page.get_by_role("button", name="Start this upgrade").click()
+    plan_and_start(page)
+    see(page, "look at its first new node")
+    assert sorted(versions(site, "books")) == ["2.19.4", "2.19.4", "3.4.0"]
+    (new,) = (one for one in site.ask("GET", "clusters/books")["nodes"] if one["version"] == "3.4.0")
+    expect(page.locator("#approval")).to_contain_text(new["url"])
+    page.locator("#node-1 summary").click()
+    press(page, "More")
+    page.get_by_label("To confirm").fill("boo")
+    site.ask("POST", f"tasks/{task_of(site, page)['task_id']}/approve")
+    see(page, "books upgrades node")
+    expect(page.get_by_label("To confirm")).to_have_value("boo")
+    expect(page.locator("#node-1 .did")).to_contain_text("Waited for a person")
+    expect(page.locator("#node-1 .did")).to_be_visible()
+    page.keyboard.press("Escape")
+    press(page, "Pause")
+    see(page, "until you resume it")
+    assert task_of(site, page)["waits"]["kind"] == "pause"
+    press(page, "More")
+    press(page, "Let the next node fail")
+    press(page, "Resume")
 
-    see(page, "It stopped at")
-    expect(page.locator("#state p").first).to_contain_text("the disk is full")
-    page.get_by_role("button", name="Retry").click()
-    see(page, "It waits for you.")
-    page.get_by_role("button", name="Approve").click()
-    page.locator("#more summary").click()
-    page.get_by_role("button", name="Pause").click()
-    see(page, "It waits for you.")
-    page.get_by_role("button", name="Resume").click()
-    see(page, "Done. All 3 nodes are ready.")
-    assert page.title() == "✔ 3/3 books"
-    lines = page.locator("#timeline li, #earlier li")
-    kept = lines.all_text_contents()
-    assert any("approved the canary" in one for one in kept), "it left the timeline while the page was open"
+    see(page, "does not start. Unrecognized VM option 'Nonsense'")
+    expect(page.locator(".log .hit")).to_be_in_viewport()
+    assert versions(site, "books").count(None) == 1
+    expect(fact(page, "Must you act?")).to_contain_text("is down")
+    press(page, "Retry")
+    see(page, "books runs OpenSearch 3.4.0")
+    assert (versions(site, "books"), page.title()) == (["3.4.0"] * 3, "✔ 3/3 books - Shardlift")
+    expect(page.locator("#rules")).to_contain_text("All as before")
+    assert "tries again" not in page.locator("#state").inner_text()
+
+    with page.expect_download() as download:
+        press(page, "Download the report")
+    download.value.save_as(tmp_path / "report.html")
+    report = (tmp_path / "report.html").read_text()
+    assert ("approved the first node" in report, "/assets/" in report) == (True, False)
+    press(page, "Next: shelf")
+    see(page, "shelf can go to OpenSearch 3.4.0 now")
+
+
+def test_a_window_needs_nobody_and_a_node_that_is_down_does(site: Site, context: BrowserContext) -> None:
+    site.create("books")
+    site.ask("POST", "faults", {"cluster": "books", "kind": "no-start", "node": node("books", 3), "times": 1})
+    page = site.sign_in(context, "/clusters/books/upgrade")
+    page.get_by_label("Only in these hours").fill(closed_window())
+    press(page, "Update the plan")
+    assert "at once" not in page.locator("#plan").inner_text()
+    press(page, "Start the upgrade")
+    see(page, "books continues by itself on")
+    expect(fact(page, "Must you act?")).to_have_text("No")
+    assert page.locator(".btn.main").count() == 0
+    press(page, "More")
+    press(page, "Begin now")
+    assert task_of(site, page)["policy"]["windows"], "nobody has ticked the box"
+    page.get_by_label("Yes, outside the maintenance window").check()
+    press(page, "Begin now")
+
+    see(page, "data-3 does not start")
+    press(page, "More")
+    for typed in ("shelf", "books"):
+        page.get_by_label("To confirm").fill(typed)
+        press(page, "End the upgrade")
+        if typed == "shelf":
+            expect(page.locator("#error-confirm")).to_contain_text("The cluster is called books")
+    see(page, "books: data-3 is down")
+    expect(fact(page, "Must you act?")).to_contain_text("Yes")
+    press(page, "Repair it")
+    expect(page.locator("#node-1")).to_contain_text("is repaired")
+    press(page, "Start the upgrade")
+    see(page, "books runs OpenSearch 3.8.0")
+    assert versions(site, "books") == ["3.8.0"] * 3
+
+
+def test_several_steps_with_a_snapshot_and_old_indices(site: Site, context: BrowserContext) -> None:
+    site.add("mail", "elasticsearch:7.17.28", 3, {"speed": 200})
+    page = site.sign_in(context, "/clusters/mail/upgrade")
+    page.locator("[name=image]").select_option("elasticsearch:9.2.8")
+    page.get_by_label("Take a snapshot before").check()
+    press(page, "Start the upgrade")
+    see(page, "mail can go to Elasticsearch 9.2.8 in 2 steps now")
+    assert site.ask("GET", "clusters/mail/tasks")["total"] == 0, "nobody had seen the plan of this release"
+    press(page, "Start the upgrade")
+    see(page, "mail waits for you: 5 indices are too old")
+    assert [one["state"] for one in site.ask("GET", "clusters/mail/snapshots")["snapshots"]] == ["SUCCESS"]
+    follow(page, "Clusters")
+    follow(page, "1 waits for you")
+    expect(page.locator("#clusters")).to_contain_text("step 1 of 2 is done")
+    follow(page, "mail")
+    page.locator("#stages a").first.click()
+    expect(page.locator("#old tbody tr")).to_have_count(5)
+    press(page, "Rebuild them and go on")
+    see(page, "mail is well, and Elasticsearch 9.5.3 is available")  # the page of a cluster is live, too
+    assert versions(site, "mail") == ["9.2.8"] * 3
+
+
+def test_a_group_goes_one_after_the_other_through_a_killed_server(site: Site, context: BrowserContext) -> None:
+    for name in ("east", "full", "north", "west"):
+        site.create(name)
+    site.ask("POST", "faults", {"cluster": "full", "kind": "disk-full", "node": node("full", 1)})
+    page = site.sign_in(context)
+    follow(page, "Group by version")
+    page.get_by_role("checkbox", name="north").uncheck()
+    press(page, "Check these clusters")
+    see(page, "2 of 3 clusters can go to OpenSearch 3.8.0 now")
+    page.get_by_label("wait for my approval").check()
+    press(page, "Start one after the other")
+    expect(page.locator("tr", has_text="east").first).to_contain_text("Waits for your approval")
+    site.kill()
+    site.start()
     page.reload()
-    assert lines.all_text_contents() == kept
+    expect(page.locator("tr", has_text="west")).to_contain_text("Begins after east")
+    assert site.ask("GET", "clusters/west/tasks")["total"] == 0
+    follow(page, "Review")
+    press(page, "Approve")
+    follow(page, "Clusters")
+    expect(page.locator("tr", has_text="west")).to_contain_text("Waits for your approval")
+    assert (versions(site, "east"), versions(site, "north")) == (["3.8.0"] * 3, ["2.19.4"] * 3)
+
+
+def test_other_work_by_clicks(site: Site, context: BrowserContext) -> None:
+    """A dead node, a snapshot, a restart, a replacement and a change of zones; then the audit log has them."""
+    site.add("books", "opensearch:2.19.4", 6, {"speed": 200})
+    site.ask("POST", "faults", {"cluster": "books", "kind": "dies", "node": node("books", 2)})
+    page = site.sign_in(context, "/clusters/books")
+    press(page, "Start data-2")
+    see(page, "books is well")
+    follow(page, "Take a snapshot")
+    page.get_by_label("Name").fill("No Name")
+    press(page, "Take a snapshot")
+    page.locator("[aria-invalid]").fill("nightly")
+    press(page, "Take a snapshot")
+    expect(page.locator("tr", has_text="nightly")).to_contain_text("complete")
+    for link, result in (
+        ("Restart nodes", "has restarted 6 nodes"),
+        ("Replace a node", "has replaced 1 node"),
+        ("Move nodes to another zone", "has moved 2 nodes"),
+    ):
+        follow(page, "books")
+        follow(page, link)
+        if "zone" in link:
+            page.get_by_label("Go to zone").fill("a")
+            press(page, "See the plan")
+            expect(page.locator("#error-target")).to_contain_text("same zone")
+            page.get_by_label("Go to zone").fill("d")
+        press(page, "See the plan")
+        press(page, "Start")
+        see(page, result)
+    assert {one["zone"] for one in site.ask("GET", "clusters/books")["nodes"]} == {"b", "c", "d"}
+    follow(page, "Activity")
+    for action in ("node.start", "snapshot.create", "restart", "replace", "az_migrate"):
+        expect(page.locator("main")).to_contain_text(action)
 
 
 def test_an_upgrade_without_scripts(site: Site, browser: Browser) -> None:
+    """The page reloads itself, so its menu and its nodes are pages that do not."""
     site.create("books")
     with browser.new_context(java_script_enabled=False) as context:
         page = site.sign_in(context, "/clusters/books/upgrade?image=opensearch:3.4.0&canary=yes")
-        page.get_by_role("button", name="Start this upgrade").click()
-        for _ in range(60):  # the page reloads itself every 15 s; a person may be faster
-            if "It waits for you" in headline(page):
-                break
-            page.wait_for_timeout(500)
-            page.reload()
-        page.get_by_role("button", name="Approve").click()
-        expect(page.get_by_text("You have approved the canary.")).to_be_visible()
-
-
-def test_an_abort_needs_the_name_of_the_cluster(site: Site, context: BrowserContext) -> None:
-    site.create("books")
-    page = site.sign_in(context, site.upgrade("books", "--canary"))
-    see(page, "It waits for you.")
-    for typed, answer in (("shelf", "the cluster is called books"), ("books", "Someone ended it.")):
-        page.locator("#more summary").click()
-        page.get_by_label("type the name of the cluster").fill(typed)
-        page.get_by_role("button", name="Abort").click()
-        expect(page.get_by_role("heading", name=re.compile(answer))).to_be_visible(timeout=PATIENCE_MS)
-        if typed == "shelf":
-            page.go_back()
-
-
-def test_pages_without_barriers_on_a_phone_and_a_screen(site: Site, browser: Browser) -> None:
-    """axe-core finds nothing, and nobody has to scroll sideways: light and dark, narrow and wide, in each state.
-
-    Dark pages have only other colours, so only their contrast is new.
-    """
-    axe = Axe()
-    site.create("books")
-    site.create("shelf")
-    site.run("fault", "add", "shelf", "step", "--order", "7", "--times", "1")
-    paths = [site.upgrade("books", "--canary"), site.upgrade("shelf")]
-    with browser.new_context() as context:
-        for path, words in zip(paths, ("It waits for you.", "It stopped"), strict=True):
-            see(site.sign_in(context, path), words)
-    for scheme, width, rules in (("light", 360, {}), ("dark", 1280, {"runOnly": ["color-contrast"]})):
-        with browser.new_context(color_scheme=scheme, viewport={"width": width, "height": 800}) as context:  # type: ignore[arg-type]
-            page = site.sign_in(context)
-            for path in ("/", "/clusters/books", "/clusters/books/upgrade?image=opensearch:3.4.0", *paths, "/nowhere"):
-                page.goto(site.url + path)
-                found = axe.run(page, options={"resultTypes": ["violations"], **rules})
-                assert found.violations_count == 0, f"{path}: {found.generate_report()}"
-                assert page.evaluate("document.documentElement.scrollWidth") <= width, path
-            page.goto(site.url)
-            page.get_by_role("button", name="Sign out").click()
-            assert axe.run(page).violations_count == 0
+        press(page, "Start the upgrade")
+        until(lambda: page.reload() and "waits for you" in page.locator("h1").inner_text())
+        page.locator("#node-1 .cover").click()
+        expect(page.locator("tr", has_text="Node start")).to_contain_text("The engine runs as process")
+        assert "refresh" not in page.content()
+        page.go_back()
+        press(page, "More")
+        page.get_by_label("To confirm").fill("books")
+        press(page, "End the upgrade")
+        assert task_of(site, page)["aborting"]
 
 
 def show(page: Page, *, visible: bool) -> None:
@@ -117,65 +276,53 @@ def show(page: Page, *, visible: bool) -> None:
 
 def test_ten_tabs_and_a_restarted_server(site: Site, context: BrowserContext) -> None:
     """A tab in the background has no connection, because a browser has only six. Each one catches up in the front."""
-    site.create("books")
-    path = site.upgrade("books", "--canary")
-    tabs = [site.sign_in(context, path)]
+    path = Gallery(site).approval()
+    tabs = [site.sign_in(context, "/clusters/logs-eu")]
     for _ in range(9):
         show(tabs[-1], visible=False)
         tabs.append(context.new_page())
         tabs[-1].goto(site.url + path)
     show(tabs[-1], visible=False)
     show(tabs[0], visible=True)
-    see(tabs[0], "It waits for you.")
     site.kill()
-    expect(tabs[0].locator("#connection")).to_contain_text("No connection", timeout=PATIENCE_MS)
+    expect(tabs[0].locator("#connection")).to_contain_text("No connection")
     site.start()
-    expect(tabs[0].locator("#connection")).to_be_hidden(timeout=PATIENCE_MS)
-    tabs[0].get_by_role("button", name="Approve").click()
+    expect(tabs[0].locator("#connection")).to_be_hidden()
+    press(tabs[0], "Open the upgrade")
+    press(tabs[0], "Approve")
     for tab in tabs:
         show(tab, visible=True)
-        see(tab, "Done.")
+        see(tab, "logs-eu runs OpenSearch 3.4.0")
         show(tab, visible=False)
 
 
-def test_a_guest_may_only_look(site: Site, context: BrowserContext) -> None:
-    site.create("books")
-    path = site.upgrade("books", "--canary")
-    page = site.sign_in(context, path, "--share")
-    see(page, "It waits for you.")
-    assert page.locator("main button").count() == 0
-    expect(page.get_by_text("You may only look here.")).to_be_visible()
-    answer = page.evaluate(
-        """path => fetch(`${path}/do/approve`, { method: "POST", headers: { accept: "text/html" },
-        body: new URLSearchParams({ csrf: document.querySelector("[name=csrf]").value }) })
-        .then((answer) => answer.text().then((text) => [answer.status, text]))""",
-        path,
-    )
-    assert answer[0] == 403
-    assert "may only look here" in answer[1]
-    see(page, "It waits for you.")
-
-
-def test_news_wait_until_a_person_has_left_a_field(site: Site, context: BrowserContext) -> None:
-    site.create("books")
-    site.run("fault", "add", "books", "step", "--order", "7", "--times", "1")
-    path = site.upgrade("books", "--canary")
+def test_a_shared_link_leads_guests_to_this_upgrade(site: Site, browser: Browser, context: BrowserContext) -> None:
+    path = Gallery(site).approval()
     page = site.sign_in(context, path)
-    see(page, "It stopped at")
-    page.locator("#more summary").click()
-    page.get_by_label("type the name of the cluster").focus()
-    site.run("task", "retry", path.rpartition("/")[2])
-    expect(page.locator("#now")).to_contain_text("It waits for approval", timeout=PATIENCE_MS)
-    assert page.get_by_role("button", name="Approve").count() == 0, "the field would be gone"
-    page.get_by_label("type the name of the cluster").blur()
+    press(page, "Share")
+    expect(page.get_by_role("alert").filter(has_text="only on this machine")).to_be_visible()
+    link, wall = page.locator("main code").all_inner_texts()
+    page.goto(link)
+    see(page, "You are signed in as")
+    press(page, "Stay")
     expect(page.get_by_role("button", name="Approve")).to_be_visible()
 
-
-def test_the_picture_shows_each_node_in_its_present_zone(site: Site, context: BrowserContext) -> None:
-    site.create("books", 10, "--nodes", "4", "--zones", "a,b")
-    task = site.run("migrate", "books", "--from", "a", "--to", "b")["task_id"]
-    page = site.sign_in(context, f"/tasks/{task}")
-    see(page, "Done.")
-    expect(page.locator(".zones h3")).to_have_count(1)
-    expect(page.locator(".zones h3")).to_contain_text("b")
-    assert page.locator(".zones li").count() == 4
+    with browser.new_context(timezone_id="Asia/Kolkata", viewport={"width": 1920, "height": 1080}) as others:
+        guest = others.new_page()
+        guest.goto(link)
+        see(guest, "logs-eu waits for an operator")
+        assert guest.locator("main form").count() == 0
+        utc, local = page.locator("#past time").first.inner_text(), guest.locator("#past time").first.inner_text()
+        assert (int(local[3:]) - int(utc[3:])) % 60 == 30 or page.evaluate("new Date().getTimezoneOffset()") % 60
+        answer = guest.request.post(
+            f"{guest.url}/do/approve", form={"csrf": guest.evaluate("document.body.dataset.csrf")}
+        )
+        assert (answer.status, task_of(site, guest)["approved"]) == (403, False)
+        guest.goto(wall)
+        expect(guest.locator(".count")).to_have_text("0of 6 nodes")
+        assert guest.evaluate("document.documentElement.scrollHeight") == 1080
+        assert [one["expires"] > 0 for one in others.cookies()] == [True], "it outlives the browser"
+        press(page, "Share")
+        press(page, "End all shared links")
+        guest.reload()
+        see(guest, "Sign in")

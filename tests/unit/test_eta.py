@@ -101,6 +101,14 @@ def test_the_eta_ignores_waits_for_people_and_repeated_sub_steps() -> None:
     assert eta_s(with_row(task, 11, attempts=2)) == eta_s(task)
 
 
+def test_the_wait_for_a_person_is_no_work() -> None:
+    task = task_after(ORDERS)
+    rejoin, usual = task.steps[11], eta_s(task)
+    early = rejoin.begin - timedelta(minutes=35)
+    assert eta_s(with_row(task, 11, begin=early, evidence={"approved_at": rejoin.begin.isoformat()})) == usual
+    assert eta(replace(with_row(task, 11, begin=early, attempts=2), execute_times=2), now_of(task)) is None
+
+
 def test_the_time_until_its_window_opens_counts() -> None:
     task = task_after(ORDERS)
     now = now_of(task)

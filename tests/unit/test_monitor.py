@@ -1,71 +1,119 @@
-"""How fast a cluster answers, from counts that begin anew with each process."""
+"""How fast a cluster answers, from counts that begin anew with each process, and the course of a task."""
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import asynccontextmanager
 from dataclasses import replace
+from datetime import timedelta
+from types import SimpleNamespace
+
+from sqlalchemy import update
 
 from shardlift.errors import EngineError
 from shardlift.model import Health
+from shardlift.model.course import POINTS_MAX, Course, Point, Served
+from shardlift.service.courses import Recorder
 from shardlift.service.monitor import Monitor, Reading
+from shardlift.store.courses import course_of
+from shardlift.store.sqlite import open_database
+from shardlift.store.store import Store
+from shardlift.store.tables import step
 from tests.api_client import HandClock
 from tests.observations import CLUSTER, NAMES, member
+from tests.samples import IMAGE, START, make_cluster, make_task
 
 NODES = tuple(map(member, NAMES))
 
 
-class Engine:
-    """Answers with these nodes, or not at all."""
+class Backend:
+    """Its cluster answers with `nodes`, or not at all. It waits for `answers` first."""
 
-    def __init__(self, nodes) -> None:
-        self.nodes = nodes
+    def __init__(self) -> None:
+        self.nodes, self.answers = (), asyncio.Event()
+        self.answers.set()
+
+    @asynccontextmanager
+    async def engine(self, _cluster):
+        yield self
 
     async def health(self):
+        await self.answers.wait()
         if not self.nodes:
             raise EngineError("no node answers")
-        return Health.GREEN
+        return SimpleNamespace(status=Health.GREEN)
 
     async def nodes_with_load(self):
         return self.nodes
 
-    async def shards(self):
-        return ()
 
-    async def close(self) -> None:
-        """Nothing is open."""
+def loaded(node, process: str, searches: int, ms: int, started_ms: int = 0):
+    return replace(node, ephemeral_id=process, search_total=searches, search_time_ms=ms, started_at_ms=started_ms)
 
 
-class Backend:
-    nodes = ()
-
-    def engine(self, _cluster):
-        return Engine(self.nodes)
-
-
-def loaded(node, process: str, searches: int, ms: int):
-    return replace(node, ephemeral_id=process, search_total=searches, search_time_ms=ms, rejected_total=0)
-
-
-async def test_now_is_compared_with_the_average_before() -> None:
+async def test_only_the_time_between_two_readings_counts() -> None:
     backend, clock = Backend(), HandClock()
-    monitor, (one, two) = Monitor(backend, clock), NODES[:2]
+    monitor, (one, two, three) = Monitor(backend, clock), NODES[:3]
 
     async def read(*nodes) -> Reading:
         backend.nodes = nodes
         clock.forward(60)
         return await monitor.read(CLUSTER)
 
-    first = await read(loaded(one, "a", 100, 500), loaded(two, "b", 100, 1500))
-    assert (first.before.search_ms, first.now) == (10, None)
-    second = await read(loaded(one, "a", 110, 800), loaded(two, "c", 10, 100))  # the second node has restarted
-    assert (second.before.search_ms, second.now.search_ms) == (10, 20)
-    silent = await read()
-    assert (silent.health, silent.problem, silent.before.search_ms) == (None, "no node answers", 10)
+    assert (await read(loaded(one, "a", 100, 500), loaded(two, "b", 100, 1500))).load is None
+    restarted = loaded(two, "c", 10, 100, int(clock.now().timestamp() * 1000) + 1)
+    second = await read(loaded(one, "a", 110, 800), restarted, loaded(three, "old", 9000, 9))
+    assert second.load.search_ms == 20
+    silent, still = await read(), await read()
+    assert (still.health, still.problem, still.since) == (None, "no node answers", silent.at)
 
 
-async def test_a_cluster_is_read_once_for_all_who_look() -> None:
+async def test_a_cluster_is_read_once_for_all_who_look_and_an_old_reading_is_none() -> None:
     backend, clock = Backend(), HandClock()
     monitor, backend.nodes = Monitor(backend, clock), NODES
     first = await monitor.read(CLUSTER)
     assert await monitor.read(CLUSTER) is first
+    backend.answers.clear()
     clock.forward(10)
-    assert await monitor.read(CLUSTER) is not first
+    assert await monitor.read(CLUSTER, patience_s=0) is first
+    clock.forward(51)
+    assert (await monitor.read(CLUSTER, patience_s=0)).health is None
+    backend.answers.set()
+    assert (await monitor.read(CLUSTER)).health is not None
+
+
+def test_a_long_course_keeps_its_sums_and_its_slowest_moment() -> None:
+    course = Course()
+    for at in range(1000):
+        course = course.with_point(Point(START + timedelta(seconds=15 * at), Served(1, 900 if at == 7 else 10), at))
+    assert POINTS_MAX / 2 <= len(course.points) <= POINTS_MAX
+    assert (course.total.searches, course.slowest.load.search_ms, course.points[-1].bytes_moved) == (1000, 900, 999)
+
+
+async def test_the_level_before_a_task_survives_a_restart_of_the_server(fast_home) -> None:
+    backend, clock, cluster = Backend(), HandClock(), make_cluster("p1", IMAGE)
+    async with open_database(fast_home / "shardlift.db") as database:
+        store = Store(database)
+        await store.add_project("p1", "p1", START)
+        await store.add_cluster(cluster)
+        recorder = Recorder(store, Monitor(backend, clock), clock)
+
+        async def look(searches: int, ms: int, after_s: float) -> None:
+            backend.nodes = (loaded(NODES[0], "a", searches, ms),)
+            clock.forward(after_s)
+            await recorder.look()
+            await asyncio.sleep(0.01)  # the look at an idle cluster holds up nobody
+
+        await look(1000, 90_000, 0)  # slow in the past
+        await look(1100, 91_200, 60)
+        task = make_task(cluster, IMAGE)
+        await store.add_task(task)
+        async with database.write() as connection:
+            await connection.execute(update(step).where(step.c.position == 0).values(begin=clock.now()))
+        await look(1110, 91_500, 15)
+        await look(1120, 92_100, 15)
+        recorder = Recorder(store, Monitor(backend, clock), clock)
+        await look(1130, 99_000, 15)
+        course = await course_of(database, task.id)
+    assert course.before.search_ms == 12
+    assert [point.load and point.load.search_ms for point in course.points] == [None, 60, None]

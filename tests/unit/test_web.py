@@ -6,8 +6,10 @@ import json
 import re
 import threading
 import time
+from collections import defaultdict
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
 from datetime import timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -19,11 +21,16 @@ import pytest
 from joserfc import jwt
 from joserfc.jwk import RSAKey
 
+from shardlift.errors import BusyError
+from shardlift.model import ALLOCATION_ENABLE, ClusterStatus
+from shardlift.server.web import routes
+from shardlift.service.requests import UpgradeRequest
 from shardlift.service.sessions import SHARE_S, Person, Role
 from shardlift.store.sessions import SessionRow, SessionStore
 from tests.api_client import HandClock, open_api
-from tests.api_world import World
+from tests.api_world import World, add_cluster
 from tests.observations import NEW
+from tests.samples import make_cluster
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -60,6 +67,7 @@ async def test_a_link_works_once_and_its_cookie_is_only_for_this_server(world: W
         assert (again.status_code, "does not work any more" in again.text) == (404, True)
         away = await other.get("/clusters/books")
         assert (away.status_code, away.headers["location"]) == (303, "/sign-in?next=/clusters/books")
+        assert (await other.get("/?filter=you")).headers["location"] == "/sign-in?next=/%3Ffilter%3Dyou"
         page = await client.get("/")
         await client.post("/sign-out", data={"csrf": csrf_of(page)})
         assert (await client.get("/")).status_code == 303
@@ -74,7 +82,7 @@ async def test_a_token_signs_in_until_its_key_is_revoked(world: World) -> None:
         for there, expected in (("//evil.example", "/"), ("/clusters/books", "/clusters/books")):
             answer = await client.post("/sign-in", data={"token": key.token, "next": there})
             assert answer.headers["location"] == expected
-        assert (await client.get("/")).status_code == 200
+        assert f"<b>page (key {key.ak[:8]})</b>" in (await client.get("/")).text
         await world.service.keys.revoke(key.ak)
         assert (await client.get("/")).status_code == 303
 
@@ -87,7 +95,7 @@ async def test_other_host_names_and_forms_of_other_pages_are_refused(world: Worl
         assert (await direct.get("/sign-in")).status_code == 200
     task = await world.upgrade()
     async with signed_in(world, Role.OPERATOR, world.mine.project_id) as client:
-        for form in ({}, {"csrf": "0" * 64}):
+        for form in ({}, {"csrf": ""}, {"csrf": "0" * 64}):
             answer = await client.post(f"/tasks/{task.id}/do/pause", data=form)
             assert (answer.status_code, "this form is too old" in answer.text.lower()) == (403, True)
         assert not (await world.service.task(task.id)).paused
@@ -104,12 +112,94 @@ async def test_people_see_only_their_project_and_guests_change_nothing(world: Wo
         for path in (f"/tasks/{task.id}", f"/clusters/{world.cluster.name}"):
             assert (await client.get(path)).status_code == 404
         assert "event: signed-out" in (await client.get(f"/live/tasks/{task.id}")).text
-        assert "There is no cluster yet." in (await client.get("/")).text
+        assert "There is no cluster yet" in (await client.get("/")).text
     async with signed_in(world, Role.VIEWER, world.mine.project_id) as client:
         page = await client.get(f"/tasks/{task.id}")
-        for path in (f"/tasks/{task.id}/do/pause", f"/clusters/{world.cluster.name}/upgrade", "/share"):
-            answer = await client.post(path, data={"csrf": csrf_of(page)})
-            assert (answer.status_code, "may only look here" in answer.text) == (403, True)
+        names = {"task_id": task.id, "name": world.cluster.name, "action": "pause", "kind": "restart"}
+        paths = {route.path for part in routes.PARTS for route in part.routes if "POST" in route.methods}
+        for path in paths - {"/sign-in", "/sign-out", "/clusters/{name}/upgrade/plan"}:
+            answer = await client.post(path.format_map(defaultdict(lambda: "x", names)), data={"csrf": csrf_of(page)})
+            assert (answer.status_code, "may only look here" in answer.text) == (403, True), path
+        assert len(paths) > 20
+
+
+async def test_only_the_owner_lets_the_server_connect_somewhere_or_read_a_file(world: World) -> None:
+    async with signed_in(world, Role.ADMINISTRATOR, None) as client:
+        form = {"csrf": csrf_of(await client.get("/help")), "url": "http://127.0.0.1:9", "name": "x", "file": "/x"}
+        form |= {"node": world.cluster.nodes[0].name, "host": "elsewhere"}
+        for path in ("/add", "/add/checks", "/releases", f"/clusters/{world.cluster.id}/nodes/replace/checks"):
+            answer = await client.post(path, data=form)
+            assert "only the owner of the home" in answer.text.lower(), path
+    async with signed_in(world, Role.OWNER, None) as client:
+        answer = await client.post("/releases", data={"csrf": csrf_of(await client.get("/help")), "file": "a.deb"})
+        assert (answer.status_code, 'id="error-file" role="alert">The path is not absolute' in answer.text) == (
+            400,
+            True,
+        )
+
+
+async def test_the_plan_says_why_there_is_none(world: World) -> None:
+    newest = await add_cluster(world.api, world.mine, "newest", "a", image="opensearch:3.8.0")
+    half = replace(
+        make_cluster(world.mine.project_id, world.target, "half"), status=ClusterStatus.CREATING, driver="sim"
+    )
+    half = replace(half, nodes=tuple(replace(node, rest_url=node.url) for node in half.nodes))
+    await world.service.store.add_cluster(half)
+    task = await world.upgrade()
+    async with signed_in(world, Role.OPERATOR, world.mine.project_id) as client:
+        assert "/upgrade" not in (await client.get("/clusters/newest")).text
+        for cluster, words in (
+            (newest, "newest is up to date with OpenSearch 3.8.0"),
+            (half, "half is not complete"),
+            (world.cluster, f'<a href="/tasks/{task.id}">Open that work</a>'),
+        ):
+            text = (await client.get(f"/clusters/{cluster.id}/upgrade")).text
+            assert (words in text, "Start the upgrade" in text) == (True, False), cluster.name
+    with pytest.raises(BusyError, match="not complete"):
+        await world.service.check(UpgradeRequest(half.id, "opensearch:3.8.0"))
+
+
+async def test_a_button_switches_the_allocation_on(world: World) -> None:
+    async with world.service.backend.engine(world.cluster) as engine:
+        await engine.put_setting("persistent", ALLOCATION_ENABLE, "none")
+    async with signed_in(world, Role.OPERATOR, world.mine.project_id) as client:
+        blocked = await client.get("/clusters/books/upgrade")
+        (url,) = re.findall(r'action="([^"]+/allocation[^"]*)"', blocked.text)
+        answer = await client.post(url, data={"csrf": csrf_of(blocked)}, follow_redirects=True)
+        assert "books can go to OpenSearch 3.8.0 now" in answer.text
+
+
+async def test_a_wall_stays_signed_in_while_it_is_in_use(fast_home: Path) -> None:
+    clock = HandClock()
+    async with open_api(fast_home, clock=clock) as api:
+        sessions, guest = api.service.sessions, Person("ann", Role.OPERATOR, None).guest
+        wall, other = [
+            (await sessions.open(await sessions.link(guest, shared=True, wall=one))).token for one in (True, False)
+        ]
+        for _ in range(10):
+            clock.forward(SHARE_S / 2)
+            assert (await sessions.find(wall), await sessions.find(other)) == (guest, None)
+        clock.forward(SHARE_S)
+        assert await sessions.find(wall) is None
+
+
+@pytest.mark.parametrize(
+    ("settings", "begins", "only_here"),
+    [
+        ({}, "http://localhost/", True),
+        ({"host": "192.0.2.7"}, "http://192.0.2.7", False),
+        ({"page_url": "https://up.example.com/"}, "https://up.example.com/enter/", False),
+    ],
+)
+async def test_a_shared_link_has_an_address_for_colleagues(fast_home: Path, settings, begins, only_here) -> None:
+    async with open_api(fast_home, **settings) as api:
+        headers = {"X-Auth-Token": api.app.state.owner_token}
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(api.app), base_url=BASE) as client:
+            link = (
+                await client.post("/api/v1/page-links", json={"person": "ann", "shared": True}, headers=headers)
+            ).json()
+            assert (link["url"].startswith(begins), link["only_here"]) == (True, only_here), link
+            assert "<b>guest of ann</b>, viewer" in (await client.get(link["url"], follow_redirects=True)).text
 
 
 async def test_a_shared_link_ends_after_a_week(fast_home: Path) -> None:
@@ -118,7 +208,7 @@ async def test_a_shared_link_ends_after_a_week(fast_home: Path) -> None:
         guest = Person("guest", Role.VIEWER, None)
         link = await api.service.sessions.link(guest, shared=True)
         for _ in range(2):
-            assert await api.service.sessions.find(await api.service.sessions.open(link)) == guest
+            assert await api.service.sessions.find((await api.service.sessions.open(link)).token) == guest
         clock.forward(SHARE_S)
         with pytest.raises(Exception, match="does not work any more"):
             await api.service.sessions.open(link)
@@ -134,9 +224,9 @@ async def test_a_wrong_choice_is_one_sentence_and_not_a_traceback(world: World) 
             ({"image": NEW.reference, "window": "sometimes"}, "This is not a maintenance window"),
         ):
             answer = await client.get(path, params=query)
-            assert (answer.status_code in {400, 404}, words in answer.text) == (True, True), answer.text
+            assert (answer.status_code in {400, 404}, words.lower() in answer.text.lower()) == (True, True), answer.text
         typed = {"image": "OpenSearch 3.4.0", "strategy": "In-Place", "search_latency_ms": "50,5", "window": "fri 22-4"}
-        assert "<h2>Plan</h2>" in (await client.get(path, params=typed)).text
+        assert ">The plan</h2>" in (await client.get(path, params=typed)).text
 
 
 async def test_an_error_page_leads_back_to_this_server(world: World) -> None:
@@ -144,7 +234,7 @@ async def test_an_error_page_leads_back_to_this_server(world: World) -> None:
     async with visitor(world) as client:
         for path in ("//example.invalid/fix?x=1", "/%09/example.invalid/fix?x=1"):
             answer = await client.get(f"{BASE}{path}")
-            assert (answer.status_code, '<a href="/">Back</a>' in answer.text) == (404, True), answer.text
+            assert (answer.status_code, 'href="/">Back</a>' in answer.text) == (404, True), answer.text
 
 
 # the company's own provider
@@ -225,7 +315,7 @@ async def test_people_sign_in_with_their_company_s_account(fast_home: Path, prov
             assert (forged.status_code, "the sign-in failed" in forged.text.lower()) == (403, True)
             assert (await client.get(back.headers["location"])).status_code == 303
             page = await client.get("/")
-            assert "ann <small>(operator)</small>" in page.text
+            assert "<b>ann</b>, operator" in page.text
 
 
 async def test_the_list_finds_clusters_by_name_and_state(world: World) -> None:
@@ -233,7 +323,7 @@ async def test_the_list_finds_clusters_by_name_and_state(world: World) -> None:
     async with signed_in(world, Role.VIEWER, world.mine.project_id) as client:
         for query, found in (("", True), ("?search=BOO", True), ("?filter=you", True), ("?filter=failed", False)):
             page = await client.get(f"/{query}")
-            assert (f'/clusters/{world.cluster.id}"' in page.text) is found, query
+            assert (f'id="cluster-{world.cluster.id}"' in page.text) is found, query
         page = await client.get("/?search=nothing")
         assert "No cluster fits." in page.text
 

@@ -55,7 +55,9 @@ def environment() -> Environment:
         finalize=_drawn,
         auto_reload=False,
     )
-    made.filters |= {name: getattr(words, name) for name in ("rich", "sentence", "size", "span", "ms", "when")}
+    made.filters |= {
+        name: getattr(words, name) for name in ("rich", "sentence", "size", "part_of", "span", "ms", "when")
+    }
     made.filters["printable"] = printable
     made.globals |= {"count": words.count, "release": words.release, "nouns": words.NOUNS, "nodes": nodes}
     made.globals |= {"version": __version__, "Role": Role, "State": State, "Work": Work}

@@ -21,7 +21,8 @@ let pause = 1000;
 
 function localTimes(root) {
   for (const one of root.querySelectorAll("[data-at]")) {
-    one.textContent = new Date(one.dataset.at).toLocaleString("en-GB", FORMS[one.dataset.form]).replaceAll(",", "");
+    const words = new Date(one.dataset.at).toLocaleString("en-GB", FORMS[one.dataset.form]).replaceAll(",", "");
+    one.textContent = one.dataset.form === "day" ? words.replace(/ (at )?/, " at ") : words;
   }
 }
 

@@ -16,6 +16,9 @@ from shardlift.server.web.routes import (
     upgrades,
 )
 
+PARTS = tuple(
+    one.router for one in (entry, overview, adding, groups, clusters, upgrades, node_work, tasks, jobs, records)
+)
 router = APIRouter(include_in_schema=False, default_response_class=HTMLResponse)
-for _part in (entry, overview, adding, groups, clusters, upgrades, node_work, tasks, jobs, records):
-    router.include_router(_part.router)
+for _part in PARTS:
+    router.include_router(_part)

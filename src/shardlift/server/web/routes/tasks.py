@@ -13,7 +13,7 @@ from starlette.responses import HTMLResponse, Response
 
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
-from shardlift.model import Fault, FaultKind, ReindexPlan, Task, TaskKind
+from shardlift.model import Fault, FaultKind, ReindexPlan, Task, TaskKind, TaskStatus
 from shardlift.planning.guess import batches_s
 from shardlift.printed import command
 from shardlift.server.backends import Backends
@@ -160,7 +160,9 @@ async def _with_next_steps(visit: Visitor, standing: Standing, lead: Lead) -> Le
         alike = [
             one for one in others if one.engine is target.engine and str(one.version) in before - {str(target.version)}
         ]
-        if waiting := sorted((one for one in alike if one.busy_with is None), key=lambda one: one.name):
+        newest = await visit.service.newest_tasks([one.id for one in alike], brief=True)
+        free = (one for one in alike if one.id not in newest or newest[one.id].status is TaskStatus.SUCCESS)
+        if waiting := sorted(free, key=lambda one: one.name):
             url = f"/clusters/{waiting[0].id}/upgrade?{urlencode({'image': target.reference})}"
             buttons.append(Button(f"Next: {waiting[0].name}", url, main=True))
     return replace(lead, buttons=tuple(buttons))

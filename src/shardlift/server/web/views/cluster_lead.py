@@ -29,7 +29,7 @@ def idle_lead(standing: Standing, saved: LastSnapshots | None) -> Lead:
         return Lead(State.UNKNOWN, text("{} has not answered yet", cluster.name), "Shardlift is asking it.")
     how = "is well" if health.status is Health.GREEN else f"is {health.status}"
     missing = f"{count(health.unassigned, 'copy is', 'copies are')} missing" if health.unassigned else ""
-    load, mixed = standing.seen.load, len({node.release for node in standing.seen.nodes}) > 1
+    load, mixed = standing.seen.load, standing.is_mixed
     speed = Fact("Speed", "No searches", "in the last seconds") if load else Fact("Speed", "Not measured yet")
     if load is not None and load.search_ms is not None:
         writes = "" if load.write_ms is None else text("{} a write", ms(load.write_ms))
@@ -47,7 +47,7 @@ def idle_lead(standing: Standing, saved: LastSnapshots | None) -> Lead:
         return Lead(standing.state, text("{} {}: {}", cluster.name, how, releases(standing)), detail, (rest,), facts)
     if newer is None:
         return Lead(standing.state, text("{} {}, and up to date", cluster.name, how), "", (), facts)
-    headline = text("{} {}, and {} is there for it", cluster.name, how, release(newer.engine, newer.version))
+    headline = text("{} {}, and {} is available", cluster.name, how, release(newer.engine, newer.version))
     plan = Button("See the plan", f"/clusters/{cluster.id}/upgrade", main=True)
     return Lead(
         standing.state, headline, "The plan says whether it can go there now. It changes nothing.", (plan,), facts
@@ -98,7 +98,7 @@ def trouble_lead(standing: Standing, *, may_act: bool) -> Lead:
     facts = (
         must_act(standing, may_act=may_act),
         users(standing),
-        Fact("Version", release(cluster.engine, cluster.version)),
+        Fact("Version", release(cluster.engine, cluster.version), releases(standing) if standing.is_mixed else ""),
     )
     return Lead(State.BAD, headline, detail, facts=facts, todo=tuple(_repairs(standing)))
 

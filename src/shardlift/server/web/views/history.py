@@ -23,7 +23,7 @@ _DEEDS = {
     "policy": "changed hours or limits",
 }
 STRATEGIES = {
-    Strategy.AUTO: ("Shardlift chooses", "It stays on the node wherever that is safe"),
+    Strategy.AUTO: ("It stays where that is safe", "Shardlift decides for each node"),
     Strategy.IN_PLACE: ("It stays on the node", "The fastest way"),
     Strategy.DRAIN: ("The other nodes take it first", "This takes longer, and needs room on their disks"),
     Strategy.SURGE: ("A spare node takes it first", "The cluster never has fewer nodes"),
@@ -75,7 +75,7 @@ def moments(standing: Standing, task: Task, deeds: Iterable[Deed]) -> list[Momen
         did = f"started the {noun}" if deed.begins else _DEEDS.get(deed.action, f"requested {deed.action}")
         said = text("{} {}{}", deed.who, did, "" if deed.accepted else ", but it was refused")
         found.append(
-            Moment(task.created_at if deed.begins else deed.at, State.YOU if deed.accepted else State.BAD, said)
+            Moment(task.created_at if deed.begins else deed.at, State.UNKNOWN if deed.accepted else State.BAD, said)
         )
     if not any(one.at == task.created_at for one in found):
         found.append(Moment(task.created_at, State.RUN, f"The {noun} began"))

@@ -211,7 +211,7 @@ def _zones(standing: Standing, lanes: Sequence[Lane]) -> tuple[tuple[Zone, ...],
             f"{sum(lane.state == 'done' for _, _, lane in squares)} of {count(len(squares), 'node')} done",
             tuple(squares),
         )
-        for name, squares in sorted(found.items())
+        for name, squares in found.items()
     )
     return zones, (text("done in {}", span(limits[0])), *map(span, limits[1:]), "longer") if times else ()
 

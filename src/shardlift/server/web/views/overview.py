@@ -121,11 +121,7 @@ def _headline(counts: Mapping[str, int], total: int, you: str) -> str:
 
 def _needs_nothing(one: Standing) -> bool:
     green = one.seen.health is not None and one.seen.health.status is Health.GREEN
-    return one.state in {State.NEW, State.OK} and green and not _is_mixed(one)
-
-
-def _is_mixed(one: Standing) -> bool:
-    return len({node.release for node in one.seen.nodes}) > 1
+    return one.state in {State.NEW, State.OK} and green and not one.is_mixed
 
 
 def _groups(standings: Sequence[Standing]) -> tuple[Group, ...]:
@@ -197,9 +193,9 @@ def _idle(one: Standing) -> str:
     health = one.seen.health
     if health is None:
         return "Has not answered yet"
-    if _is_mixed(one):
+    if one.is_mixed:
         return "Runs two versions"
     if health.status is not Health.GREEN:
         missing = count(health.unassigned + health.initializing, "copy is", "copies are")
         return f"{health.status.capitalize()}: {missing} missing"
-    return "Up to date" if one.newer is None else f"{one.newer.version} is there for it"
+    return "Up to date" if one.newer is None else f"{one.newer.version} is available"

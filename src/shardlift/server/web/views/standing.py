@@ -155,6 +155,11 @@ class Standing:
     def is_idle(self) -> bool:
         return self.work in {Work.NONE, Work.DONE, Work.STOPPED}
 
+    @property
+    def is_mixed(self) -> bool:
+        """Return whether its nodes run different releases."""
+        return len({node.release for node in self.seen.nodes}) > 1
+
     @cached_property
     def away(self) -> frozenset[str]:
         """Return the nodes that a running task has stopped, or is going to repair."""

@@ -26,6 +26,7 @@ from shardlift.server.web.views.words import (
     cut,
     joined,
     ms,
+    part_of,
     release,
     rich,
     roughly,
@@ -155,7 +156,7 @@ class _Teller:
             return text("All nodes are done, and Shardlift restores its settings.{}", waits)
         moved, left = next(((gone, left) for one, gone, left in evacuations(self.task) if one is row), (0, 0))
         if left:
-            so_far = text("{} of {}", size(moved), size(moved + left))
+            so_far = part_of(moved, moved + left)
             return text("Now {} gives its data to the others: {}. It still answers.", names.one(row.node), so_far)
         new = f" {self._target}" if self.task.kind is TaskKind.UPGRADING else ""
         does = (
@@ -210,7 +211,7 @@ class _Teller:
         third = Fact("Nodes left", str(self._left), "Each begins only in these hours")
         return self._lead(
             text("{} continues by itself {}", self._name, opens),
-            f"All is well. Its nodes may only begin {hours}.",
+            f"All is well. Its nodes may only begin in these hours: {hours}.",
             third,
         )
 
@@ -254,7 +255,7 @@ class _Teller:
             "It holds no data yet, so an error there harms nothing." if empty else "It takes no more data until then.",
             when(since, standing.now),
         )  # fmt: skip
-        then = text("{} takes data, and {}", one, count(self._left - 1, "node follows", "nodes follow"))
+        then = count(self._left - 1, "node follows", "nodes follow")
         approve = self._button(f"Approve {standing.names.short(node)}", "approve", main=True)
         third = self._after("After the approval", then)
         headline = text("{} waits for {}: {}", self._name, self._you, ask)
@@ -339,6 +340,7 @@ class _Teller:
             for one in findings
         ]
         error, remedy = str(row.evidence.get("error", "")), str(row.evidence.get("remedy", "remove the cause"))
+        error = error if cause_of(row).endswith(" ...") else ""  # otherwise the headline has it
         return tuple(todo) or (
             Todo("Remove the cause", rich(names.short(f"{sentence(error) if error else ''} {sentence(remedy)}"))),
         )

@@ -28,7 +28,11 @@ def sorted_out(cluster: Cluster, findings: Iterable[Finding]) -> tuple[list[Foun
     by_hand = not cluster.driver or kind_of(cluster.driver).by_hand  # otherwise Shardlift minds these things
     warnings = [one for one in found if one["severity"] == Severity.WARN]
     to_mind = [one for one in warnings if by_hand and _stops_a_node(one)]
-    return [one for one in found if one["severity"] == Severity.BLOCK], to_mind, [one for one in warnings if one not in to_mind]
+    return (
+        [one for one in found if one["severity"] == Severity.BLOCK],
+        to_mind,
+        [one for one in warnings if one not in to_mind],
+    )
 
 
 def _stops_a_node(warning: Found) -> bool:

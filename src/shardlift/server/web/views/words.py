@@ -74,6 +74,12 @@ def size(size_bytes: float) -> Markup:
     return _with_unit(readable.size(size_bytes))
 
 
+def part_of(part_bytes: float, whole_bytes: float) -> Markup:
+    """Return `10.9 of 97.7 GiB`."""
+    part, whole = readable.size(part_bytes), readable.size(whole_bytes)
+    return text("{} of {}", _with_unit(part.removesuffix(f" {whole.partition(' ')[2]}")), _with_unit(whole))
+
+
 def span(seconds: float) -> Markup:
     return _with_unit(readable.duration(seconds))
 
@@ -101,18 +107,18 @@ def iso(at: datetime) -> str:
 
 
 def when(at: datetime, now: datetime) -> Markup:
-    """Return `02:08`, `Saturday 01:00` or `12 Nov 2026 01:00` in UTC. Our script turns it into the reader's zone."""
+    """Return `02:08`, `Saturday at 01:00` or `12 Nov 2026 01:00` in UTC. Our script turns it into the reader's zone."""
     away_s, utc = abs((at - now).total_seconds()), at.astimezone(UTC)
     form, words = "date", f"{utc.day} {utc:%b %Y %H:%M}"
     if away_s < _DAY_S / 2:
         form, words = "clock", f"{utc:%H:%M}"
     elif away_s < 6 * _DAY_S:
-        form, words = "day", f"{utc:%A %H:%M}"
+        form, words = "day", f"{utc:%A at %H:%M}"
     return text('<time datetime="{0}" data-at="{0}" data-form="{1}">{2}</time>', iso(at), form, words)
 
 
 def at_time(at: datetime, now: datetime) -> Markup:
-    """Return `at 02:08` or `on Saturday 01:00`."""
+    """Return `at 02:08` or `on Saturday at 01:00`."""
     return text("{} {}", "at" if abs((at - now).total_seconds()) < _DAY_S / 2 else "on", when(at, now))
 
 

@@ -1,0 +1,74 @@
+"""Each state of the page says what the cluster says, has no barrier, and fits a phone."""
+
+from __future__ import annotations
+
+import re
+
+from axe_playwright_python.sync_playwright import Axe
+from playwright.sync_api import Browser, Page, expect
+
+from tests.real.gallery import Gallery
+from tests.real.site import Site
+
+# The headline of each state, and whether a person must act.
+STATES = {
+    "well": ("crm-customers is well, and OpenSearch 3.8.0 is available", None),
+    "ready": ("reviews can go to OpenSearch 3.8.0 now", None),
+    "blocked": ("geo-index cannot go to OpenSearch 3.8.0 yet. Fix two things first", None),
+    "silent": ("shop has not answered since", "Yes"),
+    "red": ("invoices is red: 5 shards have no copy", "Yes"),
+    "approval": ("logs-eu waits for you: look at its first new node", "Yes"),
+    "by_hand": ("prod-eu waits for you: work on data-", "Yes"),
+    "window": ("sessions continues by itself on", "No"),
+    "paused": ("metrics is paused after node", "Yes"),
+    "failed": ("audit-log: data-3 does not start. Unrecognized VM option 'Nonsense'", "Yes"),
+    "aborted": ("orders: data-3 is down", "Yes"),
+    "done": ("books runs OpenSearch 3.4.0", None),
+    "old_indices": ("mail-archive waits for you: 5 indices are too old for Elasticsearch 9.2.8", "Yes"),
+    "running": ("search-prod upgrades node", "No"),
+    "hundred": ("warehouse upgrades node", "No"),
+}
+OTHERS = (
+    "/", "/?group=version", "/add", "/wall", "/activity", "/releases", "/help", "/nowhere", "/sign-in",
+    "/clusters/reviews/snapshots", "/clusters/reviews/rebuild", "/clusters/reviews/nodes/replace",
+    "/clusters/reviews/remove", "/clusters/reviews/upgrade/commands?image=3.4.0",
+)  # fmt: skip
+
+
+def agrees_with_the_cluster(site: Site, page: Page, name: str) -> None:
+    """Compare what the page says of nodes with what the cluster and its task say themselves."""
+    nodes, said = site.ask("GET", f"clusters/{name}")["nodes"], page.locator("#state").inner_text()
+    tasks = site.ask("GET", f"clusters/{name}/tasks")["tasks"]
+    if name in {"search-prod", "warehouse", "shop"}:  # they move on, or say nothing
+        return
+    down = [f"data-{one['name'].split('-')[-2]}" for one in nodes if one["version"] is None]
+    assert sorted(set(re.findall(r"(data-\d+) is down", said))) == down, said
+    if page.locator("#progress").count():
+        done = f"{tasks[0]['nodes_completed']} of {len(nodes)} nodes done"
+        expect(page.locator("#progress")).to_have_attribute("aria-label", done)
+        assert tasks[0]["nodes_completed"] <= sum(one["version"] == "3.4.0" for one in nodes)
+
+
+def test_each_state(site: Site, browser: Browser) -> None:
+    """Light pages are narrow, and dark ones wide. Those have only other colours, so only their contrast is new."""
+    axe, paths = Axe(), Gallery(site).make(*STATES)
+    below = [f"{paths['failed']}/{rest}" for rest in ("nodes/3", "history", "more", "rules")]
+    for scheme, width, rules in (("light", 320, {}), ("dark", 1920, {"runOnly": ["color-contrast"]})):
+        with browser.new_context(color_scheme=scheme, viewport={"width": width, "height": 800}) as context:
+            page = site.sign_in(context)
+            others = (*OTHERS, *below, f"{paths['hundred']}/wall") if scheme == "light" else ("/", "/wall", "/add")
+            for state, path in (*reversed(paths.items()), *(("", path) for path in others)):
+                assert page.goto(site.url + path).status == (404 if path == "/nowhere" else 200), path
+                if state and scheme == "light":
+                    headline, must_act = STATES[state]
+                    expect(page.locator("h1")).to_contain_text(headline, timeout=60_000)
+                    answers = page.locator("#facts div", has_text="Must you act?").locator("dd").all_inner_texts()
+                    assert [one.split()[0] for one in answers] == ([must_act] if must_act else []), state
+                    assert page.locator("main .btn.main").count() <= (must_act != "No"), state
+                    agrees_with_the_cluster(site, page, headline.split()[0].rstrip(":"))
+                found = axe.run(page, options={"resultTypes": ["violations"], **rules})
+                assert found.violations_count == 0, f"{path}: {found.generate_report()}"
+                assert page.evaluate("document.documentElement.scrollWidth") <= width, path
+            page.goto(site.url)
+            assert page.title().startswith("✖ 4 of 15 clusters are in trouble, and 4 wait for you")
+            assert page.locator("tbody th").all_inner_texts()[:4] == [" audit-log", " invoices", " orders", " shop"]

@@ -1,0 +1,211 @@
+"""What the page says and draws in states that a browser test cannot bring about quickly."""
+
+from __future__ import annotations
+
+import html
+import re
+from dataclasses import replace
+from datetime import timedelta
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from shardlift.model import (
+    ClusterSettings,
+    ClusterStatus,
+    Finding,
+    Gates,
+    Health,
+    HealthSeen,
+    Leaving,
+    Policy,
+    Severity,
+    StepStatus,
+    SubStep,
+    TaskStatus,
+    Wait,
+    WaitKind,
+)
+from shardlift.model.course import Course, Point, Served
+from shardlift.server.web.live import patch
+from shardlift.server.web.render import shown
+from shardlift.server.web.views import words
+from shardlift.server.web.views.choices import choices
+from shardlift.server.web.views.cluster import Survey, compared, node_rows
+from shardlift.server.web.views.history import Deed
+from shardlift.server.web.views.lead import must_act, users
+from shardlift.server.web.views.nodes import picture
+from shardlift.server.web.views.overview import overview
+from shardlift.server.web.views.standing import Standing, State
+from shardlift.server.web.views.task_lead import task_lead
+from shardlift.server.web.views.verdict import verdict
+from shardlift.service.canary import Comparison
+from shardlift.service.monitor import Reading
+from tests.observations import member
+from tests.samples import IMAGE, START, make_cluster, make_image, make_task
+
+CLUSTER = make_cluster("p1", make_image("2.19.4"), "books")
+ONE, TWO, THREE = (node.name for node in CLUSTER.nodes)
+GREEN = HealthSeen(Health.GREEN, 3, 3, 10, 0, 0, 0, 0, timed_out=False)
+STEPS = len(SubStep)
+
+
+def standing(done: int | None = None, *, there=(ONE, TWO, THREE), **changes) -> Standing:
+    """Return the cluster after so many sub-steps of a minute each, or without a task."""
+    now = START + timedelta(minutes=done or 0)
+    task = None if done is None else make_task(CLUSTER, IMAGE, done=done, **changes)
+    return Standing(CLUSTER, Reading(now, GREEN, tuple(map(member, there))), now, task, IMAGE)
+
+
+def with_row(one: Standing, at: int, **changes) -> Standing:
+    steps = list(one.task.steps)
+    steps[at] = replace(steps[at], **changes)
+    return replace(one, task=replace(one.task, steps=tuple(steps)))
+
+
+def plain(markup: object) -> str:
+    return html.unescape(re.sub(r"<[^>]+>", "", str(markup))).replace("\xa0", " ")
+
+
+def lead(one: Standing, *deeds: Deed):
+    return task_lead(one, deeds, may_act=True)
+
+
+def test_the_end_is_one_time_and_not_a_range() -> None:
+    assert (
+        plain(lead(standing(2 * STEPS)).headline)
+        == "books upgrades node 3 of 3, and is done in about 13 minutes (03:02)"
+    )
+
+
+def test_the_first_node_has_an_end_by_its_bytes() -> None:
+    one = standing(0)
+    nodes = tuple((replace(node, leaving=Leaving(9, 2**40)),) for node in one.task.plan.nodes)
+    one = replace(one, task=replace(one.task, plan=replace(one.task.plan, batches=nodes)))
+    one = with_row(one, 0, progress={"bytes_left": 2**40, "recovery_limit_bytes_per_s": 100 * 2**20})
+    assert plain(lead(one).headline) == "books upgrades node 1 of 3. Its data alone needs about 9 hours more"
+    later = replace(with_row(one, 0, progress={"bytes_left": 2**39}), now=START + timedelta(hours=1))
+    assert "512.0 GiB of 1.0 TiB" in plain(lead(later).detail)
+    assert "about 5 hours more" in plain(lead(later).headline)
+
+
+def test_everybody_sees_that_somebody_has_asked_for_a_pause() -> None:
+    found = task_lead(standing(STEPS + 3, paused=True), [Deed(START, "ann", "pause", accepted=True)], may_act=False)
+    assert plain(found.headline) == "books pauses after data-2, as ann asked"
+
+
+def test_limits_need_nobody() -> None:
+    waits = Wait(WaitKind.GATES, "its gates", {"task_id": "t", "findings": [{"subject": TWO, "evidence": "90 ms"}]})
+    one = standing(STEPS, between_nodes=waits, policy=Policy(gates=Gates(search_latency_ms=50)))
+    found = lead(one)
+    assert (found.facts[0].answer, found.buttons, one.state) == ("No", (), State.WAIT)
+    assert "data-2: 90 ms" in found.detail
+    assert [choice.sure != "" for choice in choices(one) if choice.key == "remove_gates"] == [True]
+
+
+def test_a_command_for_a_host_stands_once_and_whole() -> None:
+    line = "sudo bash -ec 'DISABLE_INSTALL_DEMO_CONFIG=true apt-get install opensearch=3.4.0'"
+    asked = Wait(WaitKind.HOST, f"you: on {ONE}, run `{line}`", {"task_id": "t", "node": ONE, "todo": f"run `{line}`"})
+    one = with_row(standing(6, policy=Policy(by_hand=True)), 6, progress=asked.as_progress())
+    found = lead(one)
+    assert (plain(found.headline), found.commands) == ("books waits for you: run this on data-1", (line,))
+    assert "apt-get" not in found.detail
+    away = with_row(one, 6, progress=replace(asked, reason=f"{ONE} to come back").as_progress())
+    assert plain(lead(away).headline) == "books waits until data-1 is back"
+
+
+def test_a_node_is_down_only_if_nothing_explains_it() -> None:
+    assert standing(8, there=(TWO, THREE)).down == (), "the task has stopped it"
+    assert standing(8, there=(TWO,)).down == (THREE,)
+    assert plain(must_act(standing(8, there=(TWO,)), may_act=True).why) == "data-3 is down"
+    done = standing(STEPS, there=(TWO, THREE))
+    assert done.down == (ONE,)
+    assert replace(done, seen=replace(done.seen, at=START + timedelta(minutes=9))).down == (), "that reading is old"
+    ended = standing(3 * STEPS, there=(ONE, TWO), status=TaskStatus.SUCCESS, ended_at=START + timedelta(minutes=39))
+    assert (lead(ended).state, lead(ended).facts[2].answer) == (State.BAD, "Yes")
+
+
+def test_users_are_compared_with_the_level_that_the_task_has_stored() -> None:
+    def said(load: Served) -> str:
+        one = standing(3)
+        found = users(replace(one, seen=replace(one.seen, load=load), course=Course(before=Served(10, 120))))
+        return plain(f"{found.answer}: {found.why}")
+
+    assert said(Served(10, 600)) == "Perhaps: Searches take 60 ms instead of 12 ms"
+    assert said(Served(10, 150)) == "No: Searches take 15 ms, and 12 ms before"
+    assert said(Served(10, 120, refused=7)) == "Perhaps: Nodes have just refused 7 requests"
+    silent = replace(standing(3), seen=Reading(START, problem="timeout", since=START))
+    assert (users(silent).answer, silent.state) == ("Nobody knows", State.BAD)
+
+
+def test_a_curve_has_a_gap_where_nobody_has_looked() -> None:
+    course = Course()
+    for at, load in enumerate((Served(1, 5), Served(1, 9), None, Served(1, 30), Served(1, 7))):
+        course = course.with_point(Point(START + timedelta(seconds=15 * at), load, 0))
+    one = replace(standing(2), course=course)
+    (curve,) = picture(one, one.task).curves
+    assert (curve.name, curve.path.count("M"), curve.level, curve.now) == ("Searches", 2, "", "")
+    assert plain(curve.peak[2]) == "30 ms"
+
+
+def test_the_log_of_a_failure_is_only_drawn() -> None:
+    evidence = {"error": "it ended: ERROR <b>", "log": ["first", "\tERROR <b>\x1b"]}
+    one = standing(10, status=TaskStatus.FAILED, ended_at=START)
+    one = with_row(one, 10, status=StepStatus.FAILED, end=START, evidence=evidence)
+    page = shown("node.html", standing=one, task=one.task, name=ONE, log=(), marked=lambda log: lead(one).log).main
+    assert "    ERROR &lt;b&gt;\\x1b</span>" in page
+
+
+def test_a_verdict_counts_in_words_and_shows_what_stops_a_node() -> None:
+    by_hand = replace(standing(), cluster=replace(CLUSTER, driver="adopted"))
+    jvm = Finding("jvm_options_fit", Severity.WARN, ONE, "it does not start if these nodes keep their file", "", "edit")
+    assert "if you mind one thing" in verdict(by_hand, "go", [jvm], ()).headline
+    assert verdict(standing(), "go", [jvm], ()).state is State.OK, "there, Shardlift adapts the file"
+    request = 'PUT _cluster/settings {"persistent": {"cluster.routing.allocation.enable": null}}'
+    off = Finding("allocation_enabled", Severity.BLOCK, "books", "off", "cluster.routing.allocation.enable is", request)
+    found = verdict(by_hand, "go", [off], ())
+    assert found.headline == "books cannot go yet. Fix one thing first"
+    assert (found.todo[0].code, found.todo[0].buttons[0].label) == (request, "Send this request")
+
+
+def test_only_pages_of_the_vendors_become_links() -> None:
+    said = words.rich("see https://docs.opensearch.org/latest/breaking-changes/. Or https://elastic.co.example.com/x")
+    assert re.findall(r'href="([^"]+)"', said) == ["https://docs.opensearch.org/latest/breaking-changes/"]
+    assert "href" not in words.rich("https://github.com/elastic/../someone/else")
+
+
+def test_nodes_show_all_their_copies_and_the_lines_of_their_disks() -> None:
+    watermark = "cluster.routing.allocation.disk.watermark."
+    settings = ClusterSettings({f"{watermark}low": "0.8", f"{watermark}high": "10gb"})
+    full = replace(member(ONE), disk_total_bytes=100 * 2**30, disk_available_bytes=22 * 2**30)
+    one = replace(standing(), seen=Reading(START, GREEN, (full, member(TWO))))
+    down, first, _ = node_rows(one, Survey({ONE: 60}, settings, None))
+    assert (down.absent, first.copies, first.marks, first.is_full) == ("down", 60, (80, 90), True)
+    assert plain(words.part_of(11735662590, 104857600000)) == "10.9 of 97.7 GiB"
+
+
+def test_the_first_node_stands_beside_old_ones() -> None:
+    found = Comparison("books", {ONE: 90.0, TWO: 4.0}, {ONE: ("[WARN ] a", "[INFO ] b"), TWO: ("[INFO ] c",)})
+    odd = {what: plain(own) for what, own, _, look in compared(standing(11), ONE, found) if look}
+    assert odd == {"A small search through it": "90 ms", "Warnings at the end of its log": "1"}
+
+
+def test_of_200_clusters_the_dead_one_is_first_and_the_rest_is_grouped() -> None:
+    def named(name: str, **changes) -> Standing:
+        return replace(standing(), cluster=replace(CLUSTER, name=name, id=name), **changes)
+
+    others = [named(f"c-{at:03}", newer=IMAGE if at % 2 else None) for at in range(198)]
+    dead = named("shop", seen=Reading(START, problem="refused", since=START))
+    half = replace(named("half"), cluster=replace(CLUSTER, name="half", status=ClusterStatus.CREATING), newer=IMAGE)
+    found = overview([*others, half, dead], {}, may_act=True)
+    assert (found.headline, found.state) == ("1 of 200 clusters is in trouble, and 1 waits for you", State.BAD)
+    assert [(row.standing.cluster.name, row.act) for row in found.rows] == [("shop", "See why"), ("half", "Open")]
+    assert [(len(group.members), group.newer) for group in found.groups] == [(99, IMAGE), (99, None)]
+    assert len(overview([*others, half, dead], {"filter": "failed"}, may_act=True).rows) == 1
+
+
+@given(st.lists(st.sampled_from("abcd")), st.lists(st.sampled_from("abcde")))
+def test_a_patch_leads_from_any_page_to_any_other(old: list[str], new: list[str]) -> None:
+    made = [line for one in patch(old, new) for line in ([one] if isinstance(one, str) else old[one[0] : sum(one)])]
+    assert made == new
+    assert not any(isinstance(one, str) and one in old for one in patch(old, new))

@@ -1,0 +1,73 @@
+"""Upgrade paths that wait for another cluster, or for their snapshot. No runner works here, so tasks stay RUNNING."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from sqlalchemy import select
+
+from shardlift.errors import BusyError
+from shardlift.model import Cluster, Policy, UpgradePathStatus, Window
+from shardlift.service.requests import UpgradeRequest
+from shardlift.store.tables import route
+from tests.api_world import NEW, World, add_cluster
+
+pytestmark = pytest.mark.asyncio(loop_scope="session")
+
+
+async def queued(world: World, *names: str) -> list[Cluster]:
+    clusters = [world.cluster, *[await add_cluster(world.api, world.mine, name, "a") for name in names]]
+    await world.service.upgrade_paths.queue([UpgradeRequest(one.id, NEW) for one in clusters])
+    return clusters
+
+
+async def states(world: World, clusters: list[Cluster]) -> list[str]:
+    """Let all paths go on. Return for each whether it has `begun`, has `ended`, or what it waits for."""
+    paths = world.service.upgrade_paths
+    for _ in range(2 * len(clusters)):
+        await paths.look({one.id for one in clusters}.__contains__)
+    found = [await paths.newest(one) for one in clusters]
+    return [
+        "ended" if one.status is UpgradePathStatus.ABORTED else "begun" if one.begun else one.waits.evidence["before"]
+        for one in found
+    ]
+
+
+async def test_one_that_leaves_the_queue_hands_on_its_place_and_an_abort_ends_the_rest(world: World) -> None:
+    clusters = await queued(world, "second", "third", "fourth")
+    assert await states(world, clusters) == ["begun", "books", "second", "third"]
+    await world.service.upgrade_paths.resume(clusters[2])
+    await world.service.upgrade_paths.abort(clusters[1])
+    assert await states(world, clusters) == ["begun", "ended", "books", "third"]
+    await world.service.upgrade_paths.abort(clusters[0])
+    assert await states(world, clusters) == ["ended"] * 4
+
+
+async def test_an_older_release_would_never_begin_one_that_waits(world: World) -> None:
+    clusters = await queued(world, "second")
+    await states(world, clusters)
+    async with world.service.store.database.read() as connection:
+        look_at = await connection.scalar(select(route.c.look_at).where(route.c.cluster_id == clusters[1].id))
+    assert look_at > datetime.now(UTC) + timedelta(days=36_500)
+
+
+async def test_a_group_with_a_busy_cluster_does_not_begin_at_all(world: World) -> None:
+    other = await add_cluster(world.api, world.mine, "other", "a")
+    await world.upgrade()
+    with pytest.raises(BusyError):
+        await world.service.upgrade_paths.queue([UpgradeRequest(one.id, NEW) for one in (other, world.cluster)])
+    assert await world.service.upgrade_paths.of_cluster(other) == ()
+
+
+async def test_the_snapshot_waits_for_the_window(world: World) -> None:
+    window = Window.parse(f"{datetime.now(UTC) + timedelta(days=3):%a} 01:00-02:00")
+    paths, request = (
+        world.service.upgrade_paths,
+        UpgradeRequest(world.cluster.id, NEW, policy=Policy(windows=(window,))),
+    )
+    await paths.queue([request], snapshot=True)
+    await paths.look(world.cluster.id.__eq__)
+    path = await paths.newest(world.cluster)
+    assert (path.begun, await world.service.snapshots.list(world.cluster)) == (0, ())
+    assert path.look_at - datetime.now(UTC) > timedelta(days=1)
