@@ -15,7 +15,7 @@ UV := $(BIN)/python tools/uv.py pip install --quiet --python $(LOWEST)/bin/pytho
 CORES := $(shell nproc 2>/dev/null || echo 2)
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-unit test-flows test-ssh test-long test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients test-lowest try-new-systems check serve sim bench-moves bench-api bench-check bench-check-url bench-hosts bench-many-hosts bench-large bench-pages bench-emulator bench-workers wheel bundle release-notes lock clean
+.PHONY: help setup demo test test-unit test-flows test-page pictures test-ssh test-long test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients test-lowest try-new-systems check serve sim bench-moves bench-api bench-check bench-check-url bench-hosts bench-many-hosts bench-large bench-pages bench-emulator bench-workers wheel bundle release-notes lock clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1|\2/p' Makefile | while IFS='|' read -r name text; do printf '%-22s %s\n' "$$name" "$$text"; done
@@ -31,9 +31,9 @@ demo: $(STAMP) ## upgrade a real three-node cluster under load, and prove that n
 	@$(BIN)/shardlift demo --docs 8000 $(ARGS)
 
 test: $(STAMP) ## what each change must pass: about ten minutes on two cores
-	@$(PROGRAMS) git postgresql chromium ssh
+	@$(PROGRAMS) git postgresql ssh
 	@echo "== test: rules, whole simulated upgrades, and one of three real nodes; the first run fetches the engines"
-	@$(PYTEST) tests/real tests/unit tests/flows --ignore tests/real/hosts --postgresql -n $$(($(CORES) + 1)) --dist worksteal --durations 30 $(ARGS)
+	@$(PYTEST) tests/real tests/unit tests/flows --ignore tests/real/hosts --ignore tests/real/page --postgresql -n $$(($(CORES) + 1)) --dist worksteal --durations 30 $(ARGS)
 
 test-unit: $(STAMP) ## the quick tests: rules, plans, formats, the database; no processes
 	@$(PYTEST) tests/unit -n auto $(ARGS)
@@ -41,11 +41,19 @@ test-unit: $(STAMP) ## the quick tests: rules, plans, formats, the database; no 
 test-flows: $(STAMP) ## whole simulated tasks, commands and servers
 	@$(PYTEST) tests/flows -n auto $(ARGS)
 
+test-page: $(STAMP) ## the page in Chromium: each state by clicks, and without barriers
+	@$(PROGRAMS) chromium
+	@$(PYTEST) tests/real/page -n $$(($(CORES) + 1)) --dist worksteal $(ARGS)
+
+pictures: $(STAMP) ## docs/images/page-*.png, of a real upgrade under load
+	@$(PROGRAMS) chromium
+	@PYTHONPATH=. $(BIN)/python tools/page_pictures.py $(ARGS)
+
 test-ssh: $(STAMP) ## one real upgrade of three hosts over SSH by apt, with a crash after each sub-step; needs root
 	@echo "== test-ssh: the first run makes three hosts and their packages, which takes minutes"
 	@$(PYTEST) tests/real/hosts -n 0 --timeout 3600 $(ARGS)
 
-test-long: ## all that make test and make test-ssh leave out: hours
+test-long: ## all that make test, test-page and test-ssh leave out: hours
 	@$(MAKE) --keep-going test-lowest test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients
 	@$(MAKE) sim SEEDS=2300
 
@@ -71,6 +79,7 @@ test-workers: $(STAMP) ## three workers on PostgreSQL upgrade 200 simulated and 
 	@$(PYTEST) tests/long/workers -n 0 -s $(ARGS)
 
 test-hosts: bundle ## real hosts under faults, with systemd, SSH, apt, dnf and archives; needs root
+	@$(PROGRAMS) chromium
 	@$(PYTEST) tests/long/hosts -n 0 --timeout 3600 $(ARGS)
 
 test-clients: $(STAMP) ## the SDKs of Python, Go and Node and otcextensions on real hosts; needs root (ARGS="-k simulated": does not)

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import json
+import re
 import socket
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 import pytest
-from playwright.sync_api import Browser, BrowserContext, Page, sync_playwright
+from playwright.sync_api import Browser, BrowserContext, Locator, Page, expect, sync_playwright
 
 from shardlift.cli.session import own_server
 from tests import needs
@@ -19,6 +21,7 @@ from tests.quick_start import Shardlift, command
 
 _START_S = 300
 _PAGE_MS = 180_000  # this machine may run other tests
+expect.set_options(timeout=_PAGE_MS)
 
 
 @dataclass
@@ -82,13 +85,28 @@ class Site:
         return page
 
 
+def fact(page: Page, label: str) -> Locator:
+    return page.locator("#facts div", has_text=label).locator("dd")
+
+
+def press(page: Page, name: str) -> None:
+    """Click the button or the link that looks like one."""
+    page.locator("main .btn:visible").filter(has_text=re.compile(rf"^\s*{re.escape(name)}")).first.click()
+
+
 @pytest.fixture
 def site(fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+    with running_site(fast_home, monkeypatch) as made:
+        yield made
+
+
+@contextmanager
+def running_site(home: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "30")  # a busy machine stops processes for seconds
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         port = free.getsockname()[1]
-    made = Site(fast_home, port)
+    made = Site(home, port)
     made.start()
     try:
         yield made

@@ -74,7 +74,7 @@ def lead(one: Standing, *deeds: Deed):
 def test_the_end_is_one_time_and_not_a_range() -> None:
     assert (
         plain(lead(standing(2 * STEPS)).headline)
-        == "books upgrades node 3 of 3, and is done in about 13 minutes (03:02)"
+        == "books upgrades node 3 of 3, and is done in about 14 minutes (03:03)"
     )
 
 

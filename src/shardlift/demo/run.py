@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 _UPGRADE_TIMEOUT_S = 3600.0
 # These engines live for a minute or two. Optimizing their code and touching their whole heap would take much of that.
-_QUICK_BOOT = "-XX:TieredStopAtLevel=1 -XX:-AlwaysPreTouch"
+QUICK_BOOT = "-XX:TieredStopAtLevel=1 -XX:-AlwaysPreTouch"
 TERMINATED = 143
 
 
@@ -38,7 +38,7 @@ def run_demo(options: DemoOptions, *, as_json: bool) -> int:
     """Run the demo and show its result. Returns 0 if no document was lost and every node runs the target, else 1."""
     console = Console(stderr=True, highlight=False, soft_wrap=True)
     begin = time.monotonic()
-    os.environ.setdefault("SHARDLIFT_JVM_OPTIONS", _QUICK_BOOT)  # also for the server of the demo
+    os.environ.setdefault("SHARDLIFT_JVM_OPTIONS", QUICK_BOOT)  # also for the server of the demo
 
     def say(text: str) -> None:
         console.print(Text(f"[{time.monotonic() - begin:6.1f} s] {text}"))

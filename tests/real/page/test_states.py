@@ -61,7 +61,7 @@ def test_each_state(site: Site, browser: Browser) -> None:
                 assert page.goto(site.url + path).status == (404 if path == "/nowhere" else 200), path
                 if state and scheme == "light":
                     headline, must_act = STATES[state]
-                    expect(page.locator("h1")).to_contain_text(headline, timeout=60_000)
+                    expect(page.locator("h1")).to_contain_text(headline)
                     answers = page.locator("#facts div", has_text="Must you act?").locator("dd").all_inner_texts()
                     assert [one.split()[0] for one in answers] == ([must_act] if must_act else []), state
                     assert page.locator("main .btn.main").count() <= (must_act != "No"), state

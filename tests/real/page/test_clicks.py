@@ -2,30 +2,18 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 
-from playwright.sync_api import Browser, BrowserContext, Locator, Page, expect
+from playwright.sync_api import Browser, BrowserContext, Page, expect
 
 from tests.real.gallery import Gallery, closed_window, node, until
-from tests.real.site import Site
+from tests.real.site import Site, fact, press
 from tests.rest_cluster import Member, RestCluster, serving
-
-expect.set_options(timeout=180_000)  # this machine may run other tests
 
 
 def see(page: Page, words: str) -> None:
     """Wait until the large sentence has these words."""
     expect(page.locator("h1")).to_contain_text(words)
-
-
-def fact(page: Page, label: str) -> Locator:
-    return page.locator("#facts div", has_text=label).locator("dd")
-
-
-def press(page: Page, name: str) -> None:
-    """Click the button or the link that looks like one."""
-    page.locator("main .btn:visible").filter(has_text=re.compile(rf"^\s*{re.escape(name)}")).first.click()
 
 
 def follow(page: Page, name: str) -> None:

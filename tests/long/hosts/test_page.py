@@ -1,0 +1,65 @@
+"""A person adds a secured cluster on real hosts, and upgrades it over SSH, with nothing but the page."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import BrowserContext, expect
+
+from tests.engine.secured import LOGIN
+from tests.hosts.books import HOSTS, Books
+from tests.hosts.upgrades import UPGRADE_S, log_in, versions_of
+from tests.real.site import browser, context, fact, press, running_site
+
+__all__ = ["browser", "context"]
+
+
+def test_an_upgrade_over_ssh_by_clicks(
+    books: Books, fast_home: Path, context: BrowserContext, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    books.call("PUT", "/books?wait_for_active_shards=all", {"settings": {"number_of_replicas": 1}}).raise_for_status()
+    log_in(books, monkeypatch)
+    with running_site(fast_home, monkeypatch) as site:
+        page = site.sign_in(context)
+
+        def see(words: str) -> None:
+            expect(page.locator("h1")).to_contain_text(words, timeout=1000 * UPGRADE_S)
+            page.screenshot(path=fast_home / f"{words}.png", full_page=True)
+
+        page.get_by_label("Address of a node").fill(books.url)
+        page.get_by_label("User", exact=True).fill(LOGIN[0])
+        page.get_by_label("Password", exact=True).fill(LOGIN[1])
+        press(page, "Check this cluster")
+        expect(page.locator("#error-url")).to_contain_text("certificate")
+        page.get_by_label("(CA): choose a file").set_input_files(books.ca)
+        expect(page.locator("#ca")).to_have_value(re.compile("BEGIN"))
+        press(page, "Check this cluster")
+        see("books can go to OpenSearch")
+        page.get_by_label("over SSH").check()
+        page.get_by_label("User on the hosts").fill("ops")
+        press(page, "Add this cluster")
+        see("books is well")
+
+        books.rack.run(HOSTS[1], "sudo systemctl stop opensearch")
+        see("h2 is down")
+        press(page, "Start h2")
+        see("is available")
+        books.wait()
+        page.goto(f"{page.url}/upgrade?image=opensearch:3.4.0")
+        see("books can go to OpenSearch 3.4.0")
+        press(page, "Start the upgrade")
+        expect(page.locator("#state")).to_contain_text("rehearses the start", timeout=1000 * UPGRADE_S)
+        see("books gets ready")
+
+        see("look at its first new node")
+        assert sorted(versions_of(books)) == ["2.19.4", "2.19.4", "3.4.0"]
+        expect(page.locator("#approval")).to_contain_text("A small search through it")
+        expect(page.locator("#log")).to_contain_text("INFO")
+        expect(fact(page, "Are users affected?")).to_contain_text("No")
+        see("then approve it")
+        press(page, "Approve")
+        see("books runs OpenSearch 3.4.0")
+        expect(page.locator("#state")).to_contain_text("root started the upgrade")
+    assert versions_of(books) == ["3.4.0"] * len(HOSTS)
