@@ -19,6 +19,7 @@ from urllib.parse import urlsplit
 import httpx
 import psutil
 
+from shardlift.cli.client import Client, Server
 from shardlift.cli.session import own_server
 
 _START_S = 120
@@ -36,6 +37,18 @@ def command(home: Path, *words: str) -> dict[str, object]:
     return found
 
 
+def server_of(home: Path) -> Server:
+    found = own_server(home)
+    assert found is not None, "it listens"
+    return found
+
+
+def signed_in(home: Path) -> str:
+    """Return the cookie of a new session."""
+    link = Client(server_of(home)).post("page-links", body={"person": "ops"})["url"]
+    return httpx.get(link).headers["set-cookie"].partition(";")[0]
+
+
 async def look(url: str, cookie: str, received: list[int], number: int) -> None:
     """Follow a page like a browser, and count all bytes of the stream."""
     parts = urlsplit(url)
@@ -47,10 +60,10 @@ async def look(url: str, cookie: str, received: list[int], number: int) -> None:
         received[number] += len(content)
 
 
-async def measure(url: str, cookie: str, pages: int, seconds: float, process: psutil.Process) -> tuple[float, float]:
+async def measure(url: str, cookies: list[str], seconds: float, process: psutil.Process) -> tuple[float, float]:
     """Return the share of a core that the server needs, and the bytes per page and minute."""
-    received = [0] * pages
-    looking = [asyncio.create_task(look(url, cookie, received, number)) for number in range(pages)]
+    received = [0] * len(cookies)
+    looking = [asyncio.create_task(look(url, cookie, received, number)) for number, cookie in enumerate(cookies)]
     await asyncio.sleep(15)  # all of them have the first event
     if not all(count > _FIRST_BYTES for count in received):
         raise RuntimeError(f"some pages got no event: {sorted(received)[::20]}")
@@ -58,7 +71,7 @@ async def measure(url: str, cookie: str, pages: int, seconds: float, process: ps
     await asyncio.sleep(seconds)
     took_s = time.monotonic() - begun
     share = (sum(process.cpu_times()[:2]) - cpu_s) / took_s
-    moved = (sum(received) - before) / max(pages, 1) * 60 / took_s
+    moved = (sum(received) - before) / max(len(cookies), 1) * 60 / took_s
     for task in looking:
         task.cancel()
     await asyncio.gather(*looking, return_exceptions=True)
@@ -81,12 +94,10 @@ def run(home: Path, given: argparse.Namespace) -> None:
                 raise RuntimeError("the server does not listen")
             time.sleep(0.1)
         task = command(home, "upgrade", "books", "--to", "opensearch:3.4.0")["task_id"]
-        link = str(command(home, "open")["url"])
-        with httpx.Client(follow_redirects=False) as client:
-            cookie = client.get(link).headers["set-cookie"].partition(";")[0]
-        page, process = f"{link.partition('/enter')[0]}/live/tasks/{task}", psutil.Process(server.pid)
-        alone, _ = asyncio.run(measure(page, cookie, 0, given.seconds, process))
-        share, moved = asyncio.run(measure(page, cookie, given.pages, given.seconds, process))
+        cookies = [signed_in(home) for _ in range(given.pages)]
+        page, process = f"{server_of(home).name}/live/tasks/{task}", psutil.Process(server.pid)
+        alone, _ = asyncio.run(measure(page, [], given.seconds, process))
+        share, moved = asyncio.run(measure(page, cookies, given.seconds, process))
     finally:
         server.terminate()
         server.wait(30)

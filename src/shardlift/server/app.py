@@ -54,7 +54,7 @@ def create_app(service: Service, *, clock: Clock | None = None) -> FastAPI:
     app.state.is_page, app.state.error_page = page_errors.is_page, page_errors.error_page
     app.add_exception_handler(PageError, _page_error)
     app.state.detail_pages = DetailPages(service)
-    app.state.renderings = Renderings()
+    app.state.renderings = Renderings(service.sessions)
     app.state.jobs, app.state.drafts = Cache(_REMEMBERED), Cache(_REMEMBERED)  # of `web.routes.jobs` and `adding`
     app.user_middleware.append(Middleware(Polls))  # the innermost
     return app

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+from collections.abc import Collection
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from enum import IntEnum
@@ -97,13 +98,16 @@ class Sessions:
 
     async def find(self, token: str) -> Person | None:
         """Return who is signed in with this token."""
-        now = self._clock.now()
-        row = await self._store.find(token_digest(token), now)
-        if row is None or row.kind not in _SESSIONS.values():
-            return None
-        if row.kind == "screen" and (row.until - now).total_seconds() < SHARE_S - _RENEW_S:
-            await self._store.prolong(row.token_sha256, now + timedelta(seconds=SHARE_S))
-        return _person(row)
+        return (await self.find_all([token])).get(token)
+
+    async def find_all(self, tokens: Collection[str]) -> dict[str, Person]:
+        """Return who is signed in, by their token. The session of a wall lasts a week from now."""
+        now, given = self._clock.now(), {token_digest(token): token for token in tokens}
+        rows = [row for row in await self._store.find_all(given, now) if row.kind in _SESSIONS.values()]
+        for row in rows:
+            if row.kind == "screen" and (row.until - now).total_seconds() < SHARE_S - _RENEW_S:
+                await self._store.prolong(row.token_sha256, now + timedelta(seconds=SHARE_S))
+        return {given[row.token_sha256]: _person(row) for row in rows}
 
     async def end_shared(self, person: Person) -> None:
         """End the links that were shared with the person's key, and their sessions. Administrators end those of all."""

@@ -53,6 +53,9 @@ class SessionStore:
 
     async def find(self, token_sha256: str, now: datetime) -> SessionRow | None:
         """Return the row if it has not ended, and its access key still counts."""
+        return next(iter(await self.find_all([token_sha256], now)), None)
+
+    async def find_all(self, digests: Collection[str], now: datetime) -> list[SessionRow]:
         counts = select(access_key.c.ak).where(
             or_(
                 access_key.c.token_sha256 == session.c.key_sha256,
@@ -60,13 +63,12 @@ class SessionStore:
             )
         )
         query = select(session).where(
-            session.c.token_sha256 == token_sha256,
+            session.c.token_sha256.in_(digests),
             session.c.until > now,
             or_(session.c.key_sha256 == "", counts.exists()),
         )
         async with self._database.read() as connection:
-            row = (await connection.execute(query)).one_or_none()
-        return None if row is None else from_row(SessionRow, row)
+            return [from_row(SessionRow, row) for row in await connection.execute(query)]
 
     async def prolong(self, token_sha256: str, until: datetime) -> None:
         async with self._database.write() as connection:

@@ -24,6 +24,7 @@ from shardlift.server.native.events import EventStream
 from shardlift.server.waiting import Waiting
 from shardlift.server.web.render import Shown, page
 from shardlift.server.web.visitors import Visit, Visitor
+from shardlift.service.sessions import Sessions
 
 _log = structlog.get_logger(__name__)
 
@@ -34,7 +35,7 @@ LIVE = "/live"
 _PACE_S, _SLOW_PACE_S, _FEW = 2.0, 6.0, 10  # between two events; the page says after 15 s that it has no connection
 _REST = 20  # for each second of rendering, this many pass before the next one
 _SHARED_S = 1.5
-_STREAM_S, _CHECK_S = 3600.0, 60.0  # then the browser connects again; between two looks whether a person is signed in
+_STREAM_S, _CHECK_S = 3600.0, 30.0  # then the browser connects again; between two looks at who is still signed in
 _KEPT = 200
 _BEAT = format_sse_event(event="beat", data_str="")
 SIGNED_OUT = format_sse_event(event="signed-out", data_str="")
@@ -64,7 +65,7 @@ async def live_page(visit: Visitor, render: Render, events: str = "") -> Respons
     key = f"{visit.person.project_id} {visit.person.role} {address}"
     first = await renderings.get(key, render)
     if path.startswith(LIVE):
-        return EventStream(renderings.stream(key, first, render, visit.is_signed_in))
+        return EventStream(renderings.stream(key, first, render, visit.token))
     return RedirectResponse(first.shown.go, 303) if first.shown.go else page(visit, first.shown, live=address)
 
 
@@ -105,7 +106,8 @@ def patch(old: Sequence[str], new: Sequence[str]) -> list[str | list[int]]:
 class Renderings:
     """The newest rendering of each page that somebody looks at. Of each page, one rendering at a time."""
 
-    def __init__(self) -> None:
+    def __init__(self, sessions: Sessions) -> None:
+        self._sessions = sessions
         self._newest: Cache[str, Rendered] = Cache(_KEPT)
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._channels: dict[str, _Channel] = {}
@@ -125,39 +127,39 @@ class Renderings:
                 self._newest.put(key, known := Rendered(await render(), begun_s))
             return known
 
-    async def stream(
-        self, key: str, first: Rendered, render: Render, signed_in: Callable[[], Awaitable[bool]]
-    ) -> AsyncIterator[bytes]:
-        """Yield the whole page, then its changes, and a beat if there are none."""
+    async def stream(self, key: str, first: Rendered, render: Render, token: str) -> AsyncIterator[bytes]:
+        """Yield the whole page, then its changes, and a beat if there are none. Ends with the session of `token`."""
         channel = self._channels.get(key)
         if channel is None:
-            channel = self._channels[key] = _Channel(lambda: self.get(key, render))
-        channel.people += 1
+            channel = self._channels[key] = _Channel(lambda: self.get(key, render), self._sessions)
+        channel.tokens.append(token)
         try:
-            shown, checked_s = first, first.begun_s
+            shown = first
             yield first.event_after(None)
             while shown.begun_s < first.begun_s + _STREAM_S:
-                now, due = await channel.next(), time.monotonic() > checked_s + _CHECK_S
-                if now is None or (due and not await signed_in()):
+                now = await channel.next()
+                if now is None or token in channel.signed_out:
                     yield SIGNED_OUT
                     return
-                checked_s = time.monotonic() if due else checked_s
                 if now.begun_s >= shown.begun_s:
                     yield now.event_after(shown)
                     shown = now
         finally:
-            channel.people -= 1
-            if not channel.people:
+            channel.tokens.remove(token)
+            if not channel.tokens:
                 channel.close()
                 self._channels.pop(key, None)
 
 
 class _Channel:
-    """Renders one page every few seconds, while anybody looks."""
+    """Renders one page every few seconds, while anybody looks. `tokens`: the session of each who does."""
 
-    def __init__(self, render: Callable[[], Awaitable[Rendered]]) -> None:
-        self.people = 0
+    def __init__(self, render: Callable[[], Awaitable[Rendered]], sessions: Sessions) -> None:
+        self.tokens: list[str] = []
+        self.signed_out: set[str] = set()
         self._render = render
+        self._sessions = sessions
+        self._checked_s = time.monotonic()
         self._newest: asyncio.Future[Rendered | None] = asyncio.get_running_loop().create_future()
         self._work = asyncio.create_task(self._run())
 
@@ -168,11 +170,11 @@ class _Channel:
     async def _run(self) -> None:
         took_s = 0.0
         while True:  # until nobody looks
-            await asyncio.sleep(
-                min(max(_PACE_S, _REST * took_s), _SLOW_PACE_S) if self.people <= _FEW else _SLOW_PACE_S
-            )
+            few = len(self.tokens) <= _FEW
+            await asyncio.sleep(min(max(_PACE_S, _REST * took_s), _SLOW_PACE_S) if few else _SLOW_PACE_S)
             begun_s = time.monotonic()
             try:
+                await self._check_sessions()
                 now: Rendered | None = await self._render()
             except ShardliftError:
                 now = None  # the task is gone, or the cluster
@@ -182,6 +184,11 @@ class _Channel:
             took_s = time.monotonic() - begun_s
             newest, self._newest = self._newest, asyncio.get_running_loop().create_future()
             newest.set_result(now)
+
+    async def _check_sessions(self) -> None:
+        if time.monotonic() > self._checked_s + _CHECK_S:
+            self._checked_s, tokens = time.monotonic(), set(self.tokens)
+            self.signed_out = tokens - (await self._sessions.find_all(tokens)).keys()
 
     def close(self) -> None:
         self._work.cancel()

@@ -61,9 +61,10 @@ class Visitor:
     def may(self, role: Role) -> bool:
         return self.person.role >= role
 
-    async def is_signed_in(self) -> bool:
-        """Return whether the session still counts."""
-        return await self.service.sessions.find(self.request.cookies[cookie_name(self.request)]) is not None
+    @property
+    def token(self) -> str:
+        """Return the secret of the session."""
+        return self.request.cookies[cookie_name(self.request)]
 
     def require(self, role: Role) -> None:
         if self.may(role):

@@ -98,10 +98,9 @@ async def return_from_provider(request: Request) -> Response:
 
 @router.post("/sign-out")
 async def sign_out(visit: Visit) -> Response:
-    name = cookie_name(visit.request)
-    await visit.service.sessions.end(visit.request.cookies[name])
+    await visit.service.sessions.end(visit.token)
     answer = RedirectResponse("/sign-in", 303)
-    answer.delete_cookie(name)
+    answer.delete_cookie(cookie_name(visit.request))
     return answer
 
 

@@ -12,7 +12,7 @@ from markupsafe import Markup
 
 from shardlift.execution.log_cause import cause_in
 from shardlift.hosts.kinds import kind_of
-from shardlift.model import StepRow, StepStatus, SubStep, Task, TaskKind
+from shardlift.model import StepRow, StepStatus, SubStep, Task, TaskKind, paused
 from shardlift.planning.moved import bytes_left, bytes_moved, bytes_per_s, evacuations
 from shardlift.printed import command
 from shardlift.server.web.views.history import Deed
@@ -295,7 +295,9 @@ class _Teller:
         headline = text(
             "{} is paused {}, until {} it", self._name, where, "you resume" if self.may_act else "an operator resumes"
         )
-        who = text("{} paused it {}.", by.who, at_time(by.at, self.standing.now)) if by else ""
+        reason = rich(f"It waits for {self.task.waits.reason}.") if self.task.waits else ""
+        asked = by is not None and self.task.waits == paused(self.task.id)  # not by limits, nor by a restored backup
+        who = text("{} paused it {}.", by.who, at_time(by.at, self.standing.now)) if by and asked else reason
         detail = joined(
             (self._over_limits() or who, "It may stay like this: both versions work side by side." if done else "")
         )
