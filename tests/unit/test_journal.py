@@ -242,12 +242,12 @@ async def test_a_hop_and_its_task_begin_in_one_transaction(lab: Lab) -> None:
         "r" * 32, lab.cluster.id, lab.cluster.project_id, UpgradePathStatus.RUNNING,
         (Hop(NEW.id, one.id), Hop(NEW.id), Hop(NEW.id)), None, "", False, False, Policy(), at, reindex=True,
     )  # fmt: skip
-    await paths.add(path, one)
+    await paths.add(path, first=one)
     with pytest.raises(BusyError, match="another task runs"):
         await paths.go_on(path.id, 1, two)
     await journal.end_task(one.id, TaskStatus.SUCCESS, None, at)
     with pytest.raises(BusyError, match="on an upgrade path already"):
-        await paths.add(replace(path, id="s" * 32), three)
+        await paths.add(replace(path, id="s" * 32), first=three)
     (due,) = await paths.due(at)
     assert (due.upgrade_path, due.status) == (path, TaskStatus.SUCCESS)
     await paths.wait(path.id, Wait(WaitKind.HOP_BLOCKED, "new indices"), at + timedelta(hours=1))

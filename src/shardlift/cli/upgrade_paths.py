@@ -16,8 +16,9 @@ from shardlift.cli.output import AsJson, print_fields, print_findings, print_jso
 from shardlift.cli.progress import follow, task_view
 from shardlift.cli.session import HERE, Session, client_of, interrupted, next_step, session_of
 from shardlift.errors import RefusedError
-from shardlift.model import EngineKind, Finding, TaskStatus, UpgradePathStatus, Version, WaitKind
+from shardlift.model import EngineKind, Finding, TaskStatus, UpgradePathStatus, Version
 from shardlift.model.values.releases import release
+from shardlift.model.wait import FOR_PEOPLE
 from shardlift.planning.versions import hop_allowed
 from shardlift.printed import command
 from shardlift.readable import folded, moment, size, some
@@ -236,12 +237,12 @@ def _follow_hops(client: Client, path: Document) -> Document:
             say(f"hop {path['hop']} of {path['hops_total']}: task {hop['task_id']}")
             with task_view() as view:
                 follow(client, client.get("tasks", hop["task_id"]), view)
-        elif path["waits"] is not None and path["waits"]["kind"] == WaitKind.OTHER:  # it needs no person
+        elif path["waits"] is not None and path["waits"]["kind"] not in FOR_PEOPLE:
             if path["waiting_for"] != said:
                 said = path["waiting_for"]
                 say(said)
             client.sleep(_LOOK_S)
-        elif path["waiting_for"] is not None and hop is not None and hop["status"] != TaskStatus.RUNNING:
+        elif path["waiting_for"] is not None and (hop is None or hop["status"] != TaskStatus.RUNNING):
             break
         else:
             client.sleep(_LOOK_S)

@@ -9,8 +9,10 @@ import asyncio
 from dataclasses import replace
 from datetime import datetime, timedelta
 
+import structlog
+
 from shardlift.clock import Clock
-from shardlift.errors import NotFoundError
+from shardlift.errors import NotFoundError, ShardliftError
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, ClusterStatus, Task
 from shardlift.model.course import STEP_S, Course, Point, Served
@@ -20,6 +22,8 @@ from shardlift.store.courses import course_of, write_courses
 from shardlift.store.store import Store
 
 _AT_THE_BEGINNING = timedelta(seconds=2 * STEP_S)
+
+_log = structlog.get_logger(__name__)
 
 
 class Recorder:
@@ -38,7 +42,12 @@ class Recorder:
     async def run(self) -> None:
         """Record until cancelled."""
         while True:  # the loop of the process, as the runner's
-            await self.look()
+            try:
+                await self.look()
+            except ShardliftError as error:
+                _log.warning("courses not recorded", error=error.message)
+            except Exception:  # noqa: BLE001  (a plot must not end the work beside it, such as the start of a hop)
+                _log.exception("courses not recorded")
             await self._clock.sleep(STEP_S - (self._clock.now().timestamp() - 1) % STEP_S)  # once in each step
 
     async def look(self) -> None:

@@ -110,9 +110,10 @@ class Sessions:
         return {given[row.token_sha256]: _person(row) for row in rows}
 
     async def end_shared(self, person: Person) -> None:
-        """End the links that were shared with the person's key, and their sessions. Administrators end those of all."""
+        """End the links that the person has shared, and their sessions. Administrators end those of all."""
         note("page.unshare", subject=person.name)
-        await self._store.remove_all(_OF_GUESTS, None if person.role >= Role.ADMINISTRATOR else person.key)
+        own = None if person.role >= Role.ADMINISTRATOR else (person.guest.name, person.key)
+        await self._store.remove_all(_OF_GUESTS, own)
 
     async def end(self, token: str) -> None:
         await self._store.remove(token_digest(token))

@@ -74,11 +74,11 @@ class SessionStore:
         async with self._database.write() as connection:
             await connection.execute(update(session).where(session.c.token_sha256 == token_sha256).values(until=until))
 
-    async def remove_all(self, kinds: Collection[str], key_sha256: str | None) -> None:
-        """Delete the rows of these kinds that belong to this key. None: to any."""
-        of_key = () if key_sha256 is None else (session.c.key_sha256 == key_sha256,)
+    async def remove_all(self, kinds: Collection[str], of: tuple[str, str] | None) -> None:
+        """Delete the rows of these kinds that belong to this person with this key. None: to anybody."""
+        whose = () if of is None else (session.c.person == of[0], session.c.key_sha256 == of[1])
         async with self._database.write() as connection:
-            await connection.execute(delete(session).where(session.c.kind.in_(kinds), *of_key))
+            await connection.execute(delete(session).where(session.c.kind.in_(kinds), *whose))
 
     async def remove(self, token_sha256: str) -> bool:
         """Delete the row, and return whether it was there. Of two requests at once, only one gets True."""

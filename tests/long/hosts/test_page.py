@@ -24,8 +24,8 @@ def test_an_upgrade_over_ssh_by_clicks(
     with running_site(fast_home, monkeypatch) as site:
         page = site.sign_in(context)
 
-        def see(words: str) -> None:
-            expect(page.locator("h1")).to_contain_text(words, timeout=1000 * UPGRADE_S)
+        def see(words: str, within_s: float = 180) -> None:
+            expect(page.locator("h1")).to_contain_text(words, timeout=1000 * within_s)
             page.screenshot(path=fast_home / f"{words}.png", full_page=True)
 
         page.get_by_label("Address of a node").fill(books.url)
@@ -45,21 +45,22 @@ def test_an_upgrade_over_ssh_by_clicks(
         books.rack.run(HOSTS[1], "sudo systemctl stop opensearch")
         see("h2 is down")
         press(page, "Start h2")
-        see("is available")
-        books.wait()
-        page.goto(f"{page.url}/upgrade?image=opensearch:3.4.0")
+        see("books is well")
+        press(page, "See the plan")
+        page.locator("[name=image]").select_option("opensearch:3.4.0")
+        press(page, "Update the plan")
         see("books can go to OpenSearch 3.4.0")
         press(page, "Start the upgrade")
-        expect(page.locator("#state")).to_contain_text("rehearses the start", timeout=1000 * UPGRADE_S)
+        expect(page.locator("#state")).to_contain_text("rehearses the start")
         see("books gets ready")
 
-        see("look at its first new node")
+        see("look at its first new node", UPGRADE_S)
         assert sorted(versions_of(books)) == ["2.19.4", "2.19.4", "3.4.0"]
-        expect(page.locator("#approval")).to_contain_text("A small search through it")
+        expect(page.locator("#approval")).to_contain_text("Warnings at the end of its log")
         expect(page.locator("#log")).to_contain_text("INFO")
         expect(fact(page, "Are users affected?")).to_contain_text("No")
         see("then approve it")
         press(page, "Approve")
-        see("books runs OpenSearch 3.4.0")
+        see("books runs OpenSearch 3.4.0", UPGRADE_S)
         expect(page.locator("#state")).to_contain_text("root started the upgrade")
     assert versions_of(books) == ["3.4.0"] * len(HOSTS)

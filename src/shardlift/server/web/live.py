@@ -111,15 +111,15 @@ class Renderings:
         self._newest: Cache[str, Rendered] = Cache(_KEPT)
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._channels: dict[str, _Channel] = {}
-        self._changed_s = 0.0
+        self.changed_s = 0.0
 
     def changed(self) -> None:
         """Note that a person has changed something. Their next page must show it."""
-        self._changed_s = time.monotonic()
+        self.changed_s = time.monotonic()
 
     async def get(self, key: str, render: Render) -> Rendered:
         """Return a rendering that is a moment old."""
-        since_s = max(time.monotonic() - _SHARED_S, self._changed_s)
+        since_s = max(time.monotonic() - _SHARED_S, self.changed_s)
         async with self._turns.setdefault(key, asyncio.Lock()):
             known = self._newest.get(key)
             if known is None or known.begun_s < since_s:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import itertools
 import json
-from collections.abc import Mapping
+from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
@@ -33,6 +34,8 @@ from shardlift.service.monitor import Reading
 from shardlift.service.profile import default_project
 from shardlift.service.requests import CreateCluster, NodeGroup
 from shardlift.service.sessions import Role
+
+T = TypeVar("T")
 
 router = APIRouter()
 
@@ -62,16 +65,15 @@ async def ask_for_cluster(visit: Visit, name: str = "") -> HTMLResponse:
 def _form(visit: Visitor) -> Form:
     """Return the form. No page has its secrets: between a check and the adoption, this server remembers them."""
     visit.require(Role.OWNER)  # the server connects to this address, and logs in with its own SSH keys
-    drafts = cast("Cache[str, tuple[float, Mapping[str, str]]]", visit.request.app.state.drafts)
-    now_s, (until_s, kept) = visit.service.clock.elapsed_s(), drafts.get(visit.csrf) or (0.0, {})
-    same = now_s < until_s and all(kept.get(name) == visit.form.get(name) for name in ("url", "user"))
-    secrets = {
-        name: visit.form.get(name) or (kept.get(name, "") if same and f"{name}_kept" in visit.form else "")
-        for name in _SECRETS
-    }
-    form = Form({**visit.form, **secrets})
-    drafts.put(visit.csrf, (now_s + _DRAFT_S, form.values))
-    return form
+    drafts = cast("Cache[str, dict[str, str]]", visit.request.app.state.drafts)
+    kept = drafts.get(visit.csrf) or {}
+    same = all(kept.get(name) == visit.form.get(name) for name in ("url", "user"))
+    again = {name: kept.get(name, "") for name in _SECRETS if same and f"{name}_kept" in visit.form}
+    values = {**visit.form, **{name: secret for name, secret in again.items() if not visit.form.get(name)}}
+    kept.clear()
+    drafts.put(visit.csrf, draft := dict(values))
+    asyncio.get_running_loop().call_later(_DRAFT_S, draft.clear)
+    return Form(values)
 
 
 def _access(form: Form) -> Access:
@@ -98,7 +100,7 @@ def _access(form: Form) -> Access:
     )
 
 
-def _parsed(form: Form, name: str, parse: Any) -> Any:
+def _parsed(form: Form, name: str, parse: Callable[[str], T]) -> T | None:
     try:
         return parse(form[name]) if form[name] else None
     except WrongValueError as error:
@@ -161,7 +163,7 @@ async def adopt(visit: Visit) -> Response:
     except ShardliftError as error:
         form.refuse(visit, error, *_FIELDS)
         return first_visit(visit, form)
-    visit.request.app.state.drafts.put(visit.csrf, (0.0, {}))
+    (visit.request.app.state.drafts.get(visit.csrf) or {}).clear()
     return done(visit, f"/clusters/{adopted.cluster.id}")
 
 

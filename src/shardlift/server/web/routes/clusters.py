@@ -10,7 +10,7 @@ from starlette.responses import HTMLResponse, Response
 
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
-from shardlift.model import Cluster
+from shardlift.model import Cluster, Snapshot
 from shardlift.server.web import standings
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import live_page, live_route
@@ -23,6 +23,7 @@ from shardlift.server.web.views.lead import Button
 from shardlift.server.web.views.standing import Work
 from shardlift.server.web.views.words import NOUNS
 from shardlift.server.web.visitors import Visit, Visitor, done
+from shardlift.service.monitor import FRESH_S
 from shardlift.service.operations import Progress
 from shardlift.service.sessions import Role
 
@@ -125,19 +126,21 @@ async def act_on_path(visit: Visit, name: str, action: str) -> Response:
 
 @live_route(router, "/clusters/{name}/snapshots")
 async def show_snapshots(visit: Visit, name: str) -> Response:
-    cluster = await visit.cluster(name)
+    cluster = await _acting(visit, name)
     return await live_page(visit, lambda: _snapshots(visit, cluster, Form({})))
 
 
 async def _snapshots(visit: Visitor, cluster: Cluster, form: Form) -> Shown:
-    try:
-        found, problem = await visit.service.snapshots.list(cluster), ""
-    except ShardliftError as error:
-        found, problem = (), error.message
+    async def ask(_last: object) -> tuple[tuple[Snapshot, ...], str]:
+        try:
+            return await visit.service.snapshots.list(cluster), ""
+        except ShardliftError as error:
+            return (), error.message
+
+    key = "snapshots", cluster.id, visit.request.app.state.renderings.changed_s  # a new one appears at once
+    found, problem = await visit.service.monitor.kept(key, ask, FRESH_S) or ((), "Shardlift is asking the cluster")
     now = visit.service.clock.now()
-    return shown(
-        "snapshots.html", cluster=cluster, snapshots=found, problem=problem, form=form, now=now, may_act=visit.acts
-    )
+    return shown("snapshots.html", cluster=cluster, snapshots=found, problem=problem, form=form, now=now)
 
 
 @router.post("/clusters/{name}/snapshots")

@@ -13,7 +13,7 @@ from shardlift.readable import folded
 from shardlift.server.web.views.cluster_lead import last_snapshot
 from shardlift.server.web.views.lead import Button, Fact, Lead, Todo
 from shardlift.server.web.views.standing import Standing, State
-from shardlift.server.web.views.words import about, count, rich, roughly, sentence, size, text
+from shardlift.server.web.views.words import about, between, count, rich, sentence, size, text
 from shardlift.service.requests import CheckReport
 
 _REQUEST = re.compile(r"`?((?:PUT|POST|DELETE) [\w%*,./?=&-]+(?: \{.*\})?)`?")
@@ -104,7 +104,7 @@ def costs(standing: Standing, reports: Sequence[CheckReport], node_s: float | No
         time = Fact("Time", "Not known yet", "The first simulated node shows it")
     else:
         low_s, high_s = guess_s(sum(len(plan.batches) for plan in plans), moved)
-        time = Fact("Time", text("{} to {}", roughly(low_s), roughly(high_s)), f"A guess{people}")
+        time = Fact("Time", between(low_s, high_s), f"A guess{people}")
     giving = [node for node in plans[0].nodes if node.leaving is not None and node.leaving.copies]
     source = "Each node keeps its data" if not giving else f"From {count(len(giving), 'node')}"
     return (

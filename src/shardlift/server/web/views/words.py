@@ -98,6 +98,13 @@ def roughly(seconds: float) -> Markup:
     return _with_unit(count(max(round(seconds / unit_s), 1), unit))
 
 
+def between(low_s: float, high_s: float) -> Markup:
+    """Return `3 to 12 minutes`, or `40 minutes to 3 hours`."""
+    low, high = roughly(low_s), roughly(high_s)
+    number, _, unit = low.partition(Markup("&nbsp;"))
+    return text("{} to {}", number if unit in high else low, high)
+
+
 def about(seconds: float) -> Markup:
     return Markup("less than a minute") if seconds < _MINUTE_S else text("about {}", roughly(seconds))
 
