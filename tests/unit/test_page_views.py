@@ -39,7 +39,7 @@ from shardlift.server.web.views.overview import overview
 from shardlift.server.web.views.standing import Standing, State
 from shardlift.server.web.views.task_lead import task_lead
 from shardlift.server.web.views.verdict import verdict
-from shardlift.service.canary import Comparison
+from shardlift.service.canary import Comparison, since_start
 from shardlift.service.monitor import Reading
 from tests.observations import member
 from tests.samples import IMAGE, START, make_cluster, make_image, make_task
@@ -187,7 +187,14 @@ def test_nodes_show_all_their_copies_and_the_lines_of_their_disks() -> None:
 def test_the_first_node_stands_beside_old_ones() -> None:
     found = Comparison("books", {ONE: 90.0, TWO: 4.0}, {ONE: ("[WARN ] a", "[INFO ] b"), TWO: ("[INFO ] c",)})
     odd = {what: plain(own) for what, own, _, look in compared(standing(11), ONE, found) if look}
-    assert odd == {"A small search through it": "90 ms", "Warnings at the end of its log": "1"}
+    assert odd == {"A small search through it": "90 ms", "Warnings in its log": "1"}
+
+
+def test_only_the_present_process_counts_in_a_log() -> None:
+    old, start, new = (f"[2026-01-05T02:23:{at},100][{rest}" for at, rest in enumerate(
+        ("ERROR][o.o.b] stopping", "INFO ][o.o.n.Node] [h2] version[3.4.0], pid[7], build[deb]", "WARN ][o.o.x] new"), 10
+    ))  # fmt: skip
+    assert since_start([old, start, new, "\tat a.b(C.java)", "WARNING: from the journal"]) == (start, new)
 
 
 def test_of_200_clusters_the_dead_one_is_first_and_the_rest_is_grouped() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -16,6 +17,7 @@ from shardlift.model import Cluster
 
 LOG_LINES = 200
 _OLD_MAX = 2
+_ENTRY, _START = re.compile(r"\[\d{4}-[^]]+\]\[[A-Z]+ *\]"), re.compile(r" version\[\d[^]]*\], pid\[")
 _NO_RIGHT = {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN}
 
 
@@ -39,7 +41,7 @@ async def compare(backend: Backend, cluster: Cluster, canary: str, last: Compari
     nodes, logs = (new, *old[:_OLD_MAX]), {}
     for node in nodes:
         with suppress(ShardliftError):
-            logs[node.name] = await backend.hosts(cluster).log_tail(node, LOG_LINES)
+            logs[node.name] = since_start(await backend.hosts(cluster).log_tail(node, LOG_LINES))
     logs = {name: lines for name, lines in logs.items() if lines}
     if not kind_of(cluster.driver).real:
         return Comparison(None, {}, logs)
@@ -47,6 +49,13 @@ async def compare(backend: Backend, cluster: Cluster, canary: str, last: Compari
         index = await _an_index(engine) if last is None else last.index
         times = None if index is None else await _searches(engine, index, [node.name for node in nodes])
     return Comparison(None if times is None else index, times or {}, logs)
+
+
+def since_start(log: Sequence[str]) -> tuple[str, ...]:
+    """Return the entries of the engine's present process. A host adds those of earlier ones, and its journal."""
+    entries = [line for line in log if _ENTRY.match(line)]
+    start = max((at for at, line in enumerate(entries) if _START.search(line)), default=0)
+    return tuple(dict.fromkeys(entries[start:]))
 
 
 async def _an_index(engine: Engine) -> str | None:

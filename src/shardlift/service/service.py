@@ -368,7 +368,7 @@ class Service:
                     await self.backend.hosts(cluster).prepare(image)
                 rehearse = intent.installs and intent.rehearse is not False
                 task = await self._checked(cluster, image, replace(intent, rehearse=rehearse))
-            except ShardliftError:
+            except (ShardliftError, asyncio.CancelledError):
                 if self.backend.hosts(cluster).inspects:
                     await self._tidy_hosts(cluster)
                 raise

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -10,7 +12,7 @@ from playwright.sync_api import BrowserContext, expect
 
 from tests.engine.secured import LOGIN
 from tests.hosts.books import HOSTS, Books
-from tests.hosts.upgrades import UPGRADE_S, log_in, versions_of
+from tests.hosts.upgrades import UPGRADE_S, log_in, nothing_left, versions_of
 from tests.real.site import browser, context, fact, press, running_site
 
 __all__ = ["browser", "context"]
@@ -53,10 +55,16 @@ def test_an_upgrade_over_ssh_by_clicks(
         press(page, "Start the upgrade")
         expect(page.locator("#state")).to_contain_text("rehearses the start")
         see("books gets ready")
+        press(page, "Stop")
+        see("aborted the operation")
+        with ThreadPoolExecutor() as aside:  # the browser has the event loop of this thread
+            aside.submit(asyncio.run, nothing_left(books.rack)).result()
+        press(page, "Back")
+        press(page, "Start the upgrade")
 
         see("look at its first new node", UPGRADE_S)
         assert sorted(versions_of(books)) == ["2.19.4", "2.19.4", "3.4.0"]
-        expect(page.locator("#approval")).to_contain_text("Warnings at the end of its log")
+        expect(page.locator("#approval")).to_contain_text("Warnings in its log")
         expect(page.locator("#log")).to_contain_text("INFO")
         expect(fact(page, "Are users affected?")).to_contain_text("No")
         see("then approve it")

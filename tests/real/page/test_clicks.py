@@ -236,6 +236,19 @@ def test_other_work_by_clicks(site: Site, context: BrowserContext) -> None:
         expect(page.locator("main")).to_contain_text(action)
 
 
+def test_a_finding_leads_to_its_repair(site: Site, context: BrowserContext) -> None:
+    """After an upgrade to 8, the indices of 7 are too old for 9."""
+    site.add("mail", "elasticsearch:7.17.28", 3, {"speed": 1000})
+    task = site.ask("POST", "clusters/mail/upgrade", {"image": "elasticsearch:8.19.14"})["task_id"]
+    until(lambda: site.ask("GET", f"tasks/{task}")["status"] == "SUCCESS")
+    page = site.sign_in(context, "/clusters/mail/upgrade")
+    see(page, "mail cannot go to Elasticsearch 9.5.3 yet")
+    press(page, "Rebuild old indices")
+    see(page, "5 indices of mail are too old")
+    press(page, "Rebuild them")
+    see(page, "mail can go to Elasticsearch 9.5.3 now")
+
+
 def test_an_upgrade_without_scripts(site: Site, browser: Browser) -> None:
     """The page reloads itself, so its menu and its nodes are pages that do not."""
     site.create("books")

@@ -69,6 +69,8 @@ def test_each_state(site: Site, browser: Browser) -> None:
                 found = axe.run(page, options={"resultTypes": ["violations"], **rules})
                 assert found.violations_count == 0, f"{path}: {found.generate_report()}"
                 assert page.evaluate("document.documentElement.scrollWidth") <= width, path
+            page.goto(site.url + paths["blocked"])
+            expect(page.locator(".todo")).to_contain_text("3.6 GiB of 97.7 GiB are free")
             page.goto(site.url)
             assert page.title().startswith("✖ 4 of 15 clusters are in trouble, and 4 wait for you")
             assert page.locator("tbody th").all_inner_texts()[:4] == [" audit-log", " invoices", " orders", " shop"]

@@ -23,7 +23,7 @@ from shardlift.server.web.live import live_page, live_route
 from shardlift.server.web.render import Shown, download, page, shown
 from shardlift.server.web.views import history
 from shardlift.server.web.views.choices import choices, in_a_terminal, next_node
-from shardlift.server.web.views.cluster import compared, marked
+from shardlift.server.web.views.cluster import compared, marked, worth_reading
 from shardlift.server.web.views.cluster_lead import idle_lead, path_lead, too_old, trouble_lead
 from shardlift.server.web.views.history import LIMITS, Deed
 from shardlift.server.web.views.lead import Button, Lead
@@ -42,7 +42,7 @@ from shardlift.store.journal import changes_of
 
 router = APIRouter()
 
-_DEEDS_MAX, _LOG_SHOWN = 200, 12
+_DEEDS_MAX = 200
 _PLAIN = {"approve", "pause", "resume", "retry", "abort"}
 _CHANGES = {"remove_gates": PolicyChange(gates={}), "remove_windows": PolicyChange(windows=[])}
 
@@ -183,7 +183,7 @@ async def _approval(visit: Visitor, standing: Standing) -> dict[str, Any]:
     return {
         "node": node,
         "rows": list(compared(standing, node.name, found)),
-        "log": marked(log[-_LOG_SHOWN:]),
+        "log": worth_reading(log),
         "search": command(f"curl{login} {{}}", f"{node.url}/_search?size=1"),
         "real": kind_of(cluster.driver).real,
     }

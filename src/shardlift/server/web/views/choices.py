@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from shardlift.hosts.kinds import kind_of
-from shardlift.model import Task, TaskKind
+from shardlift.model import Task, TaskKind, TaskStatus
 from shardlift.printed import command
 from shardlift.server.web.views.standing import Standing, Work
 from shardlift.server.web.views.words import NOUNS, count, joined, text
@@ -67,7 +67,8 @@ def _of_task(standing: Standing, task: Task) -> Iterator[Choice]:
         yield Choice(
             "remove_gates", "Go on, in spite of the limits", then, "Go on now", f"{url}/do/remove_gates", sure=sure
         )
-    if standing.work in {Work.WINDOW, Work.LIMITS, Work.QUEUE, Work.UNREACHED} and not task.paused:
+    hidden = standing.work in {Work.WINDOW, Work.LIMITS, Work.QUEUE, Work.UNREACHED} or standing.trouble is not None
+    if hidden and task.status is TaskStatus.RUNNING and not task.paused:  # otherwise the main card has this button
         yield Choice("pause", "Pause", "No node begins until someone resumes it.", "Pause", f"{url}/do/pause")
     yield Choice(
         "rules", "Change hours and limits", "They hold from the next node on.", "Change", f"{url}/rules", post=False

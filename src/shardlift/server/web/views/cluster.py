@@ -13,7 +13,7 @@ from shardlift.server.web.views.words import joined, ms, text
 from shardlift.service.canary import Comparison
 
 _WATERMARKS = ("low", "high", "flood_stage")
-_FULL = 80
+_FULL, _LINES_SHOWN = 80, 10
 _SLOWER, _SLOWER_MS = 2, 20
 _LEVELS = {"Errors": re.compile(r"\b(ERROR|FATAL)\b"), "Warnings": re.compile(r"\bWARN(ING)?\b")}
 
@@ -105,10 +105,10 @@ def compared(standing: Standing, canary: str, found: Comparison | None) -> Itera
         counts = {node: sum(bool(pattern.search(line)) for line in lines) for node, lines in found.logs.items()}
         own = counts.pop(canary)
         yield (
-            f"{name} at the end of its log",
+            f"{name} in its log",
             str(own),
             _range(list(counts.values())),
-            own > max(counts.values(), default=0),
+            own > (0 if name == "Errors" else max(counts.values(), default=0)),
         )
     if new is not None and new.heap_used_percent is not None:
         heaps = _range([one.heap_used_percent for one in old])
@@ -132,3 +132,10 @@ def marked(lines: Sequence[str]) -> tuple[tuple[str, str], ...]:
     """Return the lines of a log, each with its class."""
     kinds = (("hit", _LEVELS["Errors"]), ("warn", _LEVELS["Warnings"]))
     return tuple((line, next((kind for kind, pattern in kinds if pattern.search(line)), "")) for line in lines)
+
+
+def worth_reading(lines: Sequence[str]) -> tuple[tuple[str, str], ...]:
+    """Return a few lines of a log in their order: its last errors, then warnings, and its end."""
+    rows = marked(lines)
+    rank = sorted(range(len(rows)), key=lambda at: (at >= len(rows) - 2, rows[at][1] == "hit", bool(rows[at][1]), at))
+    return tuple(rows[at] for at in sorted(rank[-_LINES_SHOWN:]))

@@ -79,7 +79,7 @@ class Axis:
         moment = datetime.fromtimestamp(at, UTC)
         form, pattern = ("seconds", "%H:%M:%S") if self.every < _MINUTE_S else ("clock", "%H:%M")
         form, pattern = ("short-day", "%a %H:%M") if self.every >= _LONG_S else (form, pattern)
-        label = "" if away < _NEAR or self.share(at) < _EDGE else f"{moment:{pattern}}"
+        label = "" if away < _NEAR or not _EDGE <= self.share(at) <= 1 - _EDGE else f"{moment:{pattern}}"
         return Tick(self.x(at), label, iso(moment), form, minor or away < _NEAR_ON_PHONES)
 
     def path(self, pieces: Iterable[Points], top: float) -> Markup:
