@@ -21,9 +21,12 @@ from shardlift.model import (
     Wait,
     WaitKind,
 )
+from shardlift.model.course import Course, Point, Served
+from shardlift.store.courses import course_of, write_courses
 from shardlift.store.journal import Journal, changes_of, held_settings
 from shardlift.store.store import set_policy
 from shardlift.store.upgrade_paths import UpgradePathStore
+from tests.samples import IMAGE, make_cluster
 from tests.worlds import NEW, Lab
 
 pytestmark = pytest.mark.databases
@@ -265,3 +268,29 @@ async def test_a_hop_and_its_task_begin_in_one_transaction(lab: Lab) -> None:
     assert await paths.ended([path.id]) == (path.id,)
     with pytest.raises(BusyError, match="has ended"):
         await paths.go_on(path.id, 2, three)
+
+
+async def test_a_path_is_due_once_the_one_before_it_has_ended(lab: Lab) -> None:
+    paths, at = UpgradePathStore(lab.service.store.database), lab.clock.now()
+    other = make_cluster(lab.cluster.project_id, IMAGE)
+    await lab.service.store.add_cluster(other)
+    first = UpgradePath(
+        "r" * 32, lab.cluster.id, lab.cluster.project_id, UpgradePathStatus.RUNNING, (Hop(NEW.id),), None, "", False,
+        False, Policy(), at, snapshot=True, batch_size=2,
+    )  # fmt: skip
+    second = replace(first, id="s" * 32, cluster_id=other.id, after=first.id)
+    await paths.add(first, second)
+    assert ([one.upgrade_path for one in await paths.due(at)], set(await paths.running())) == ([first], {first, second})
+    await paths.allow_rebuilds(first)
+    await paths.end(first.id, UpgradePathStatus.SUCCESS, at)
+    assert ([one.upgrade_path for one in await paths.due(at)], (await paths.get(first.id)).reindex) == ([second], True)
+    await paths.follow(second.id, None)
+    assert [one.upgrade_path.after for one in await paths.due(at)] == [None]
+
+
+async def test_a_course_is_replaced_and_needs_its_task(lab: Lab) -> None:
+    database, task = lab.service.store.database, await lab.submit()
+    course = Course(Served(1, 2)).with_point(Point(lab.clock.now(), Served(3, 4), 2**40))
+    for one in (Course(), course):
+        await write_courses(database, {task.id: one, "gone": one})
+    assert (await course_of(database, task.id), await course_of(database, "gone")) == (course, Course())

@@ -191,9 +191,9 @@ def test_the_first_node_stands_beside_old_ones() -> None:
 
 
 def test_only_the_present_process_counts_in_a_log() -> None:
-    old, start, new = (f"[2026-01-05T02:23:{at},100][{rest}" for at, rest in enumerate(
-        ("ERROR][o.o.b] stopping", "INFO ][o.o.n.Node] [h2] version[3.4.0], pid[7], build[deb]", "WARN ][o.o.x] new"), 10
-    ))  # fmt: skip
+    old = "[2026-01-05T02:23:10,100][ERROR][o.o.b.Bootstrap] stopping"
+    start = "[2026-01-05T02:23:40,100][INFO ][o.o.n.Node] [h2] version[3.4.0], pid[7], build[deb]"
+    new = "[2026-01-05T02:23:41,100][WARN ][o.o.s.Security] no audit log"
     assert since_start([old, start, new, "\tat a.b(C.java)", "WARNING: from the journal"]) == (start, new)
 
 

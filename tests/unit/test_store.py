@@ -184,6 +184,13 @@ async def test_of_too_many_sessions_those_that_end_first_go(lab: Lab) -> None:
     assert [await store.find(row.token_sha256, now) for row in rows] == [None, *rows[1:]]
     assert [await store.remove(rows[1].token_sha256) for _ in range(2)] == [True, False]
     assert await store.find(rows[2].token_sha256, now + timedelta(hours=4)) is None
+    wall = SessionRow("wall", "screen", None, 1, "guest of ann", "", now + timedelta(hours=1))
+    await store.add(wall, now, most=10, most_of_one=10)
+    await store.prolong("wall", now + timedelta(days=2))
+    await store.remove_all(["screen"], ("guest of bob", ""))
+    assert await store.find("wall", now + timedelta(days=1)) is not None
+    await store.remove_all(["screen"], ("guest of ann", ""))
+    assert await store.find("wall", now) is None
 
 
 @pytest.mark.databases

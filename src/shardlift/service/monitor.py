@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
@@ -11,7 +12,6 @@ from typing import Any, TypeVar
 
 import structlog
 
-from shardlift.cache import Cache
 from shardlift.clock import Clock
 from shardlift.errors import ShardliftError
 from shardlift.execution.backend import Backend
@@ -25,7 +25,7 @@ _PATIENCE_S = 2.0  # a page does not wait longer for a cluster
 _ANSWER_S = 25.0  # a cluster that takes longer counts as silent
 _REST = 9  # for each second of reading, this many pass before the next one
 _AT_ONCE = 100
-_KEPT = 20_000
+_KEPT_S = 2 * OLD_S
 _LEVEL = timedelta(minutes=10)
 _SPANS_MAX = 120
 
@@ -54,7 +54,7 @@ class _Kept:
     """The newest answer to a question, when it was asked, the time of the next one, and the one that is under way."""
 
     value: Any = None
-    asked_s: float = 0.0
+    asked_s: float = -math.inf
     rest_s: float = 0.0
     work: asyncio.Task[None] | None = None
 
@@ -65,8 +65,9 @@ class Monitor:
     def __init__(self, backend: Backend, clock: Clock) -> None:
         self._backend = backend
         self._clock = clock
-        self._kept: Cache[object, _Kept] = Cache(_KEPT)
-        self._spans: Cache[str, deque[tuple[datetime, Served]]] = Cache(_KEPT)
+        self._kept: dict[object, _Kept] = {}
+        self._spans: dict[str, deque[tuple[datetime, Served]]] = {}
+        self._forgot_s = clock.elapsed_s()
         self._turns = asyncio.Semaphore(_AT_ONCE)
 
     async def read(self, cluster: Cluster, *, fresh_s: float = FRESH_S, patience_s: float = _PATIENCE_S) -> Reading:
@@ -86,15 +87,22 @@ class Monitor:
 
         All callers with this key share it for `fresh_s`, and for longer if it takes long.
         """
-        kept = self._kept.get(key)
-        if kept is None:
-            self._kept.put(key, kept := _Kept(asked_s=-float("inf")))
+        self._forget()
+        kept = self._kept.setdefault(key, _Kept())
         if kept.work is None and self._clock.elapsed_s() >= kept.asked_s + max(fresh_s, kept.rest_s):
             kept.work = asyncio.create_task(self._ask(kept, ask))
         if kept.work is not None:
             await asyncio.wait({kept.work}, timeout=patience_s)
         found: T | None = kept.value
         return found if self._clock.elapsed_s() - kept.asked_s <= max(OLD_S, 2 * fresh_s) else None
+
+    def _forget(self) -> None:
+        """Now and then, forget what nobody has asked for a while."""
+        now_s = self._clock.elapsed_s()
+        if now_s > self._forgot_s + OLD_S:
+            self._kept = {key: one for key, one in self._kept.items() if one.work or now_s - one.asked_s < _KEPT_S}
+            self._spans = {key: spans for key, spans in self._spans.items() if key in self._kept}
+            self._forgot_s = now_s
 
     async def _ask(self, kept: _Kept, ask: Callable[[Any], Awaitable[object]]) -> None:
         async with self._turns:
@@ -118,16 +126,12 @@ class Monitor:
                 lost = _lost(await engine.shards()) if health.status is Health.RED else {}
         except (ShardliftError, TimeoutError) as error:
             problem = error.message if isinstance(error, ShardliftError) else f"no answer within {_ANSWER_S:.0f} s"
-            return Reading(at, problem=problem, since=(last and last.since) or at)
+            return Reading(at, problem=problem, since=last.since if last is not None and last.since else at)
         reading = Reading(at, health, nodes, lost=lost)
-        if last is None or last.health is None or (at - last.at).total_seconds() > 2 * OLD_S:
+        if last is None or last.health is None:
             return reading
-        load, spans = (
-            Served.between(last.nodes, nodes, last.at),
-            self._spans.get(cluster.id) or deque(maxlen=_SPANS_MAX),
-        )
-        spans.append((at, load))
-        self._spans.put(cluster.id, spans)
+        load = Served.between(last.nodes, nodes, last.at)
+        self._spans.setdefault(cluster.id, deque(maxlen=_SPANS_MAX)).append((at, load))
         return replace(reading, load=load)
 
 

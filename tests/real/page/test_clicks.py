@@ -200,6 +200,8 @@ def test_a_group_goes_one_after_the_other_through_a_killed_server(site: Site, co
     follow(page, "Clusters")
     expect(page.locator("tr", has_text="west")).to_contain_text("Waits for your approval")
     assert (versions(site, "east"), versions(site, "north")) == (["3.8.0"] * 3, ["2.19.4"] * 3)
+    follow(page, "Activity")
+    expect(page.locator("tr", has_text="route.begin")).to_contain_text(["west", "east"])
 
 
 def test_other_work_by_clicks(site: Site, context: BrowserContext) -> None:

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
-from dataclasses import dataclass, field
-from typing import cast
+from dataclasses import dataclass, field, replace
 
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
@@ -20,6 +18,7 @@ from shardlift.server.web.routes.upgrades import FIELDS, checked, form_of, reque
 from shardlift.server.web.views.history import LIMITS
 from shardlift.server.web.views.verdict import Found, sorted_out
 from shardlift.server.web.visitors import Visit, Visitor, done
+from shardlift.service.audit import ACCEPTED, current_act
 from shardlift.service.operations import Progress
 from shardlift.service.sessions import Role
 from shardlift.store.store import require_free
@@ -111,11 +110,15 @@ async def show_group(visit: Visit, operation_id: str) -> HTMLResponse:
 async def begin_group(visit: Visit, operation_id: str) -> Response:
     """Let the ticked clusters begin one after the other, by their names."""
     result, form = _result(visit, operation_id), Form(visit.form)
-    given = cast("Mapping[str, str]", {**visit.form, "image": result.image.id, "chosen": "yes"})
+    given = {**visit.form, "image": result.image.id, "chosen": "yes"}
     try:
-        requests = [request_of(visit.service, one, form_of(one, given)) for one in await _ticked(visit)]
+        clusters = await _ticked(visit)
+        requests = [request_of(visit.service, one, form_of(one, given)) for one in clusters]
         await visit.service.upgrade_paths.queue(requests, snapshot=form["snapshot"] == "yes")
     except ShardliftError as error:
         form.refuse(visit, error, *FIELDS)
         return _page(visit, operation_id, form)
+    if (act := current_act()) is not None:
+        for one in clusters[:-1]:  # the record of the request itself names the last one
+            await visit.service.audit.record(replace(act, project_id=one.project_id, cluster_id=one.id), ACCEPTED)
     return done(visit, "/")
