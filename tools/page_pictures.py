@@ -38,8 +38,7 @@ def take(site: Site, folder: Path) -> None:
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=needs.chromium(), args=["--disable-dev-shm-usage"])
         page = signed_in(site, browser, "/clusters/demo")
-        for _ in range(2):  # the level before the upgrade
-            page.wait_for_timeout(15_000)
+        page.wait_for_timeout(30_000)  # the level before the upgrade
         page.goto(f"{site.url}/clusters/demo/upgrade?image=opensearch:3.4.0&canary=yes")
         press(page, "Start the upgrade")
         see(page, "look at its first new node")

@@ -273,7 +273,7 @@ async def test_a_hop_and_its_task_begin_in_one_transaction(lab: Lab) -> None:
 async def test_a_path_is_due_once_the_one_before_it_has_ended(lab: Lab) -> None:
     paths, at = UpgradePathStore(lab.service.store.database), lab.clock.now()
     other = make_cluster(lab.cluster.project_id, IMAGE)
-    await lab.service.store.add_cluster(other)
+    await lab.service.store.add_cluster(replace(other, nodes=(replace(other.nodes[0], address="192.0.2.1"),)))
     first = UpgradePath(
         "r" * 32, lab.cluster.id, lab.cluster.project_id, UpgradePathStatus.RUNNING, (Hop(NEW.id),), None, "", False,
         False, Policy(), at, snapshot=True, batch_size=2,

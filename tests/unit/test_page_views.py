@@ -78,6 +78,10 @@ def test_the_end_is_one_time_and_not_a_range() -> None:
     )
 
 
+def test_the_pace_is_that_of_the_nodes_that_are_done() -> None:
+    assert plain(lead(standing(2 * STEPS + 10)).facts[2].answer) == "13 min a node"
+
+
 def test_the_first_node_has_an_end_by_its_bytes() -> None:
     one = standing(0)
     nodes = tuple((replace(node, leaving=Leaving(9, 2**40)),) for node in one.task.plan.nodes)

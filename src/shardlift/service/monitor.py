@@ -16,7 +16,7 @@ from shardlift.clock import Clock
 from shardlift.errors import ShardliftError
 from shardlift.execution.backend import Backend
 from shardlift.model import Cluster, Health, HealthSeen, NodeSeen, ShardCopy
-from shardlift.model.course import Served
+from shardlift.model.course import STEP_S, Served
 
 T = TypeVar("T")
 
@@ -36,8 +36,8 @@ _log = structlog.get_logger(__name__)
 class Reading:
     """A cluster at one moment. Without `health`, `problem` says why it has not answered `since` then.
 
-    Without both, Shardlift is still asking. `load`: since the reading before. `lost`: of each index, the shards without
-    a copy that serves; only for a red cluster.
+    Without both, Shardlift is still asking. `load`: of the last 15 seconds or more. `lost`: of each index, the shards
+    without a copy that serves; only for a red cluster.
     """
 
     at: datetime
@@ -130,9 +130,10 @@ class Monitor:
         reading = Reading(at, health, nodes, lost=lost)
         if last is None or last.health is None:
             return reading
-        load = Served.between(last.nodes, nodes, last.at)
-        self._spans.setdefault(cluster.id, deque(maxlen=_SPANS_MAX)).append((at, load))
-        return replace(reading, load=load)
+        spans = self._spans.setdefault(cluster.id, deque(maxlen=_SPANS_MAX))
+        spans.append((at, Served.between(last.nodes, nodes, last.at)))
+        recent = (load for end, load in spans if (at - end).total_seconds() < STEP_S)
+        return replace(reading, load=sum(recent, Served()))
 
 
 def _lost(copies: tuple[ShardCopy, ...]) -> dict[str, int]:

@@ -22,7 +22,7 @@ PHASES = {
     "fail": ("has failed", "Failed"),
 }
 _AWAY = range(SubStep.NODE_SHUTDOWN, SubStep.CLUSTER_REJOIN)
-_MINUTE_S = 60
+_MINUTE_S, _USUAL_OF = 60, 9
 
 Span = tuple[float, float]
 
@@ -91,6 +91,13 @@ def picture(standing: Standing, task: Task, guess_s: Sequence[float] = (), *, sq
     lasts = task.status is TaskStatus.RUNNING and task.begun_at is not None
     axis = Axis.over(begin, max(end, now), now) if lasts else Axis.over(begin, end)
     return Picture(lanes, axis, tuple(_curves(standing, task, lanes, axis)), zones, shades)
+
+
+def usual_s(standing: Standing, task: Task) -> float | None:
+    """Return the time of a node, by the last ones that are done. Waits for people do not count."""
+    last = set(standing.done[-_USUAL_OF:])
+    times = [_lane(standing, task, node, None, done=True).took_s for node in task.plan.nodes if node.name in last]
+    return median(times) if times else None
 
 
 def planned(plan: Plan, batches_s: Sequence[float]) -> Picture:
@@ -197,8 +204,8 @@ def _curves(standing: Standing, task: Task, lanes: Sequence[Lane], axis: Axis) -
 def _zones(standing: Standing, lanes: Sequence[Lane]) -> tuple[tuple[Zone, ...], tuple[str, ...]]:
     """Return the squares by zone. The darker a node, the longer it took."""
     times = [lane.took_s for lane in lanes if lane.state == "done"]
-    usual_s = median(times) if times else 0
-    unit_s = round_up(usual_s) if usual_s < _MINUTE_S else round_up(usual_s / _MINUTE_S) * _MINUTE_S
+    middle_s = median(times) if times else 0
+    unit_s = round_up(middle_s) if middle_s < _MINUTE_S else round_up(middle_s / _MINUTE_S) * _MINUTE_S
     limits = (unit_s, 2 * unit_s, 3 * unit_s)
     where: Mapping[str, str] = {node.name: node.zone for node in standing.cluster.nodes}
     found: dict[str, list[tuple[int, str, Lane]]] = {}

@@ -17,6 +17,7 @@ from shardlift.planning.moved import bytes_left, bytes_moved, bytes_per_s, evacu
 from shardlift.printed import command
 from shardlift.server.web.views.history import Deed
 from shardlift.server.web.views.lead import Button, Fact, Lead, Todo, must_act, releases, users, version
+from shardlift.server.web.views.nodes import usual_s
 from shardlift.server.web.views.standing import Standing, State, Work
 from shardlift.server.web.views.words import (
     NOUNS,
@@ -175,14 +176,10 @@ class _Teller:
             speed = bytes_per_s(task, now)
             pace = text(", at {} a second", size(speed)) if speed else ""
             return Fact("Data moved", size(bytes_moved(task)), text("{} are left{}", size(left), pace))
-        done, eta = len(self.standing.done), self.standing.eta
-        so_far = text("{} since {}", count(done, "node"), when(task.begun_at, now)) if task.begun_at and done else ""
-        if eta is None or not eta.batches_s or not self._left:
-            return Fact(
-                "Pace", "Not known yet" if self._left else "All nodes are done", so_far or "The first node shows it"
-            )
-        each = "batch" if len(task.plan.batches) < len(task.total) else "node"
-        return Fact("Pace", text("{} a {}", span(round(max(eta.batches_s))), each), so_far)
+        each_s, done = usual_s(self.standing, task), count(len(self.standing.done), "node")
+        if each_s is None or task.begun_at is None:
+            return Fact("Pace", "Not known yet", "The first node shows it")
+        return Fact("Pace", text("{} a node", span(each_s)), text("{} since {}", done, when(task.begun_at, now)))
 
     def pauses(self) -> Lead:
         by, current = self._by("pause"), self.task.current
