@@ -116,4 +116,5 @@ async def test_the_level_before_a_task_survives_a_restart_of_the_server(fast_hom
         await look(1130, 99_000, 15)
         course = await course_of(database, task.id)
     assert course.before.search_ms == 12
-    assert [point.load and point.load.search_ms for point in course.points] == [None, 60, None]
+    assert [point.load and point.load.search_ms for point in course.points] == [30, 60, None]
+    assert not course.is_whole

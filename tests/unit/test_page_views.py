@@ -152,6 +152,19 @@ def test_a_curve_has_a_gap_where_nobody_has_looked() -> None:
     assert plain(curve.peak[2]) == "30 ms"
 
 
+def test_no_refusal_is_only_claimed_for_a_whole_course() -> None:
+    def headline(*loads: Served | None) -> str:
+        points = tuple(Point(START + timedelta(seconds=15 * at), load, 0) for at, load in enumerate(loads))
+        one = standing(3 * STEPS, status=TaskStatus.SUCCESS, ended_at=START + timedelta(minutes=39))
+        return plain(lead(replace(one, course=Course(points=points))).headline).removeprefix(
+            "books runs OpenSearch 3.4.0"
+        )
+
+    assert headline(Served(5, 5), Served(5, 5)) == ". No request was refused"
+    assert headline(Served(5, 5), None) == headline(Served(), Served()) == headline() == ""
+    assert headline(None, Served(refused=2)) == ". Nodes refused 2 requests"
+
+
 def test_the_log_of_a_failure_is_only_drawn() -> None:
     evidence = {"error": "it ended: ERROR <b>", "log": ["first", "\tERROR <b>\x1b"]}
     one = standing(10, status=TaskStatus.FAILED, ended_at=START)

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
+from itertools import pairwise
 
 from shardlift.model.observation import NodeSeen
 
 STEP_S = 15.0
 POINTS_MAX = 240
+GAP_STEPS = 2.5  # a longer time between two points is a gap
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +94,13 @@ class Course:
             points = _joined(points, step_s)
         slower = _search_ms(point) > _search_ms(self.slowest)
         return replace(self, points=points, step_s=step_s, slowest=point if slower else self.slowest)
+
+    @property
+    def is_whole(self) -> bool:
+        """Return whether a server has watched all the time. A long step may hide a short gap."""
+        steps = (later.at - earlier.at for earlier, later in pairwise(self.points))
+        seen = all(point.load is not None for point in self.points)
+        return seen and all(step.total_seconds() <= GAP_STEPS * self.step_s for step in steps)
 
     @property
     def total(self) -> Served | None:

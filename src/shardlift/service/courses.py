@@ -6,8 +6,7 @@ The level before a task must be known when it begins. So a server also reads idl
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import timedelta
 
 import structlog
 
@@ -82,15 +81,14 @@ class Recorder:
         now = self._clock.now()
         seen = await self._monitor.read(cluster, fresh_s=STEP_S / 3) if kind_of(cluster.driver).real else Reading(now)
         course, last = self._known.get(task.id) or (await course_of(self._store.database, task.id), Reading(now))
-        if not course.points:
-            course = replace(course, before=self._before(task, seen, now))
         load = None if last.health is None or seen.health is None else Served.between(last.nodes, seen.nodes, last.at)
+        if not course.points:
+            assert task.begun_at is not None, "only such tasks have a course"
+            in_time = now - task.begun_at <= _AT_THE_BEGINNING
+            course, load = Course(self._before(task, seen if in_time else None)), seen.load if in_time else None
         return course.with_point(Point(min(now, task.ended_at or now), load, bytes_moved(task))), seen
 
-    def _before(self, task: Task, seen: Reading, now: datetime) -> Served | None:
-        """Return the level before the task. Without one, the means since the start of the nodes are the next best."""
-        assert task.begun_at is not None, "only such tasks have a course"
-        level = self._monitor.level(task.cluster_id, task.begun_at)
-        if level is None and seen.health is not None and now - task.begun_at <= _AT_THE_BEGINNING:
-            return Served.between((), seen.nodes)
-        return level
+    def _before(self, task: Task, first: Reading | None) -> Served | None:
+        """Return the level before the task. The next best are the means since the nodes started, by a `first` reading."""
+        level = self._monitor.level(task.cluster_id, task.begun_at or task.created_at)
+        return Served.between((), first.nodes) if level is None and first is not None and first.nodes else level

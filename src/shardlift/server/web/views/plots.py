@@ -10,14 +10,13 @@ from functools import cached_property
 
 from markupsafe import Markup
 
-from shardlift.model.course import Course, Served
+from shardlift.model.course import GAP_STEPS, Course, Served
 from shardlift.server.web.views.words import iso, ms, span, text
 
 _STEPS_S = (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200, 86_400, 604_800)
 _TICKS_MAX, _TICKS_OF_PHONES = 8, 3
 _NEAR, _NEAR_ON_PHONES, _EDGE = 0.06, 0.2, 0.02
 _MINUTE_S, _LONG_S = 60, 21_600
-_GAP = 2.5  # steps without a point
 _POINTS_IN_LINE = 10  # a live page gets only the lines of its text that have changed
 
 Points = Sequence[tuple[float, float]]
@@ -119,7 +118,7 @@ def speed(
     for point in course.points:
         value, at = None if point.load is None else mean(point.load), point.at.timestamp()
         if value is not None:
-            if at - last_s > _GAP * course.step_s:
+            if at - last_s > GAP_STEPS * course.step_s:
                 pieces.append([])
             pieces[-1].append((at, value))
         last_s = -math.inf if value is None else at

@@ -13,6 +13,7 @@ from markupsafe import Markup
 from shardlift.execution.log_cause import cause_in
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import StepRow, StepStatus, SubStep, Task, TaskKind, paused
+from shardlift.model.course import Served
 from shardlift.planning.moved import bytes_left, bytes_moved, bytes_per_s, evacuations
 from shardlift.printed import command
 from shardlift.server.web.views.history import Deed
@@ -264,27 +265,25 @@ class _Teller:
         node, todo = str(waits.evidence.get("node", "")), str(waits.evidence.get("todo", ""))
         one, commands = names.one(node), tuple(_COMMAND.findall(todo))
         third = Fact("Then", "Nobody confirms anything", text("Shardlift sees that {} is back, and goes on", one))
-        if not todo:
-            headline = text(
-                "{} waits for {}: {}", self._name, self._you, rich(cut(names.short(waits.reason.removeprefix("you: "))))
-            )
+        asks = f"{self._name} waits for {self._you}"
+        if not todo:  # something has gone wrong on the hosts
+            reason = names.short(waits.reason.removeprefix("you: "))
             return self._lead(
-                headline, rich(sentence(names.short(waits.reason.removeprefix("you: ")))), third, act="Yes", why="Now"
+                text("{}: {}", asks, rich(cut(reason))), rich(sentence(reason)), third, act="Yes", why="Now"
             )
         words = todo if len(commands) != 1 else _COMMAND.sub("the command below", todo)
-        pause: tuple[Button, ...] = ()
         if not waits.reason.startswith("you: "):
-            headline = text("{} waits until {} is back", self._name, one)
-            act, why = "Only if it does not come back", text("{} has stopped", one)
-        else:
-            headline = text("{} waits for {}: {} on {}", self._name, self._you, "run this" if commands else "work", one)
-            act, why, pause = (
-                "Yes",
-                text("No hurry: {} works until it is stopped", one),
-                (self._button("Pause", "pause"),),
+            headline, again = (
+                text("{} waits until {} is back", self._name, one),
+                f"If the work there has broken off, {words}.",
             )
-            words = words if " came back as " not in waits.reason else f"it has come back with its old release: {words}"
-        return replace(self._lead(headline, rich(sentence(words)), third, *pause, act=act, why=why), commands=commands)
+            lead = self._lead(headline, rich(again), third, act="Only if it does not come back")
+            return replace(lead, commands=commands)
+        words = f"it has come back with its old release: {words}" if " came back as " in waits.reason else words
+        headline = text("{}: {} on {}", asks, "run this" if commands else "work", one)
+        why = text("No hurry: {} works until it is stopped", one)
+        lead = self._lead(headline, rich(sentence(words)), third, self._button("Pause", "pause"), act="Yes", why=why)
+        return replace(lead, commands=commands)
 
     def paused(self) -> Lead:
         by, done = self._by("pause"), len(self.standing.done)
@@ -316,8 +315,11 @@ class _Teller:
         one, cause, log = standing.names.one(row.node), standing.names.short(cause_of(row)), log_of(row)
         what = "does not start" if row.order == SubStep.NODE_START else f"has failed at its {row.name.lower()}"
         headline = text("{}: {} {}. {}", self._name, one, what, rich(sentence(cause).removesuffix(".")))
-        state = text("{} is down.", one) if row.node in standing.down else text("{} runs.", one)
-        detail = text("The {} has stopped. {}", self._noun, state if standing.seen.health is not None else "")
+        runs = next((node.version for node in standing.seen.nodes if node.name == row.node), None)
+        state = (
+            text("{} is down.", one) if row.node in standing.down else text("{} runs {}.", one, runs) if runs else ""
+        )
+        detail = text("The {} has stopped. {}", self._noun, state)
         shown = log[max(min(_hit(log, row), len(log) - _LOG_LINES + 2) - 2, 0) :][:_LOG_LINES]
         lead = self._lead(headline, detail, third, act="Yes", why="It does not go on by itself")
         todo = (*self._remedies(row), Todo("Then let Shardlift try again", buttons=(retry,)))
@@ -351,7 +353,7 @@ class _Teller:
         done = f"{len(standing.done)} of {count(len(task.total), 'node')}"
         headline = text("{}: the {} has ended after {}", self._name, self._noun, done)
         ended = text("{} ended it {}.", by.who, at_time(by.at, standing.now)) if by else ""
-        cause = rich(f"{standing.failure.node} had failed: {cause_of(standing.failure)}.") if standing.failure else ""
+        cause = f"{standing.failure.node} had failed: {cause_of(standing.failure)}." if standing.failure else ""
         now = "" if standing.superseded or standing.seen.health is None else f"Now {releases(standing)}."
         rest = Button(
             "Upgrade the others" if standing.done else "Plan it again",
@@ -359,7 +361,7 @@ class _Teller:
             main=True,
         )
         buttons = (rest,) if task.kind is TaskKind.UPGRADING and not standing.superseded else ()
-        detail = joined((ended, Markup(standing.names.short(cause)) if cause else "", now))  # noqa: S704  (escaped above)
+        detail = joined((ended, rich(standing.names.short(cause)), now))
         lead = self._lead(headline, detail, Fact("Nodes done", done), *buttons)
         return replace(lead, state=State.UNKNOWN if standing.trouble is None else State.BAD)
 
@@ -367,14 +369,9 @@ class _Teller:
         standing, task, course = self.standing, self.task, self.standing.course
         nodes, total = count(len(task.total), "node"), course.total
         result = _RESULTS.get(task.kind, f"{'went to' if standing.superseded else 'runs'} {self._target}").format(nodes)
-        counted = total is not None and total.searches + total.writes + total.refused > 0
-        refused = (
-            ""
-            if total is None or not counted
-            else f". Nodes refused {count(total.refused, 'request')}"
-            if total.refused
-            else ". No request was refused"
-        )
+        refused = total.refused if total is not None and total != Served() else None
+        if refused is not None and (refused or course.is_whole):
+            result += f". Nodes refused {count(refused, 'request')}" if refused else ". No request was refused"
         by, ended = next((one for one in reversed(self.deeds) if one.accepted), None), task.ended_at or standing.now
         who = by.who if by is not None and by.begins else "Shardlift"
         detail = text(
@@ -393,15 +390,14 @@ class _Teller:
         if slowest is not None:
             level = course.before.search_ms if course.before else None
             facts.append(Fact("Slowest searches", ms(slowest), "" if level is None else text("{} before", ms(level))))
-        if total is not None and counted:
-            facts.append(Fact("Refused requests", f"{total.refused:,}", "as far as nodes count them"))
+        if refused is not None:
+            how = "as far as nodes count them" if course.is_whole else "in the time that Shardlift has seen"
+            facts.append(Fact("Refused requests", f"{refused:,}", how))
         if standing.trouble is not None:
             facts[2:] = (must_act(standing, may_act=self.may_act), users(standing))
         notes = rich(f" Note: {task.fail_message}.") if task.fail_message else ""
         state = State.OK if standing.trouble is None else State.BAD
-        return Lead(
-            state, text("{} {}{}", self._name, result, refused), text("{}{}", detail, notes), facts=tuple(facts)
-        )
+        return Lead(state, text("{} {}", self._name, result), text("{}{}", detail, notes), facts=tuple(facts))
 
 
 def _hit(log: Sequence[str], row: StepRow) -> int:
