@@ -89,6 +89,6 @@ class Recorder:
         return course.with_point(Point(min(now, task.ended_at or now), load, bytes_moved(task))), seen
 
     def _before(self, task: Task, first: Reading | None) -> Served | None:
-        """Return the level before the task. The next best are the means since the nodes started, by a `first` reading."""
+        """Return the level before the task, or else the means since the nodes started, by a `first` reading."""
         level = self._monitor.level(task.cluster_id, task.begun_at or task.created_at)
         return Served.between((), first.nodes) if level is None and first is not None and first.nodes else level

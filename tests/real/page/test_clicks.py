@@ -108,6 +108,10 @@ def test_an_upgrade_by_clicks(site: Site, context: BrowserContext, tmp_path: Pat
     expect(page.locator(".log .hit")).to_be_in_viewport()
     assert versions(site, "books").count(None) == 1
     expect(fact(page, "Must you act?")).to_contain_text("is down")
+    context.grant_permissions(["clipboard-read"])
+    press(page, "Copy the error")
+    expect(page.locator("#news")).to_have_text("Copied")
+    assert "Node start: the engine process ended" in page.evaluate("navigator.clipboard.readText()")
     press(page, "Retry")
     see(page, "books runs OpenSearch 3.4.0")
     assert (versions(site, "books"), page.title()) == (["3.4.0"] * 3, "✔ 3/3 books - Shardlift")
