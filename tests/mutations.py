@@ -295,7 +295,7 @@ def old_data_goes_early() -> Iterator[None]:
 def nobody_waits_for_shards() -> Iterator[None]:
     """The next node begins before the cluster is stable."""
 
-    async def stable(ctx: StepContext) -> Any:
+    async def stable(ctx: StepContext, _progress: object) -> Any:
         return (await ctx.engine.health()).status
 
     unseen = without_rules("cluster_healthy", "last_started_copy")
