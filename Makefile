@@ -143,7 +143,7 @@ bench-large: $(STAMP) ## cluster show of 1,000 nodes beside 100, and an upgrade 
 	@PYTHONPATH=. $(BIN)/python tools/bench_large.py $(ARGS)
 
 bench-pages: $(STAMP) ## what 200 open pages of one upgrade of 100 nodes cost the server (ARGS="--pages 50")
-	@echo "== bench-pages: a simulated cluster, first without pages and then with them"
+	@echo "== bench-pages: a simulated cluster without pages, with them, and without again; this takes five minutes"
 	@$(BIN)/python tools/bench_pages.py $(ARGS)
 
 bench-workers: $(STAMP) ## 2,000 upgrades by 1, 2 and 4 workers on PostgreSQL: time and cost (ARGS="--clusters 200 --workers 2")

@@ -1,6 +1,7 @@
 """Measure what open pages cost the server: 200 people look at one running upgrade of a simulated cluster of 100 nodes.
 
-The simulated cluster runs in the same process. So the same server runs without pages first, and the difference counts.
+The simulated cluster runs in the same process. So the same server runs without pages before and after them, and the
+difference counts.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+from statistics import fmean
 from urllib.parse import urlsplit
 
 import httpx
@@ -64,7 +66,7 @@ async def measure(url: str, cookies: list[str], seconds: float, process: psutil.
     """Return the share of a core that the server needs, and the bytes per page and minute."""
     received = [0] * len(cookies)
     looking = [asyncio.create_task(look(url, cookie, received, number)) for number, cookie in enumerate(cookies)]
-    await asyncio.sleep(15)  # all of them have the first event
+    await asyncio.sleep(10 if cookies else 1)  # all of them have the first event
     if not all(count > _FIRST_BYTES for count in received):
         raise RuntimeError(f"some pages got no event: {sorted(received)[::20]}")
     before, begun, cpu_s = sum(received), time.monotonic(), sum(process.cpu_times()[:2])
@@ -96,8 +98,9 @@ def run(home: Path, given: argparse.Namespace) -> None:
         task = command(home, "upgrade", "books", "--to", "opensearch:3.4.0")["task_id"]
         cookies = [signed_in(home) for _ in range(given.pages)]
         page, process = f"{server_of(home).name}/live/tasks/{task}", psutil.Process(server.pid)
-        alone, _ = asyncio.run(measure(page, [], given.seconds, process))
-        share, moved = asyncio.run(measure(page, cookies, given.seconds, process))
+        turns = [asyncio.run(measure(page, some, given.seconds, process)) for some in ([], cookies, cookies, [])]
+        alone, share = fmean(one[0] for one in turns[::3]), fmean(one[0] for one in turns[1:3])
+        moved = fmean(one[1] for one in turns[1:3])
     finally:
         server.terminate()
         server.wait(30)

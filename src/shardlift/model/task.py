@@ -151,12 +151,12 @@ class Task:
     def total(self) -> tuple[str, ...]:
         return tuple(node.name for node in self.plan.nodes)
 
-    @property
+    @cached_property
     def completed(self) -> tuple[str, ...]:
         done = self._states
         return tuple(name for name in self.total if done.get(name, (False, False))[0])
 
-    @property
+    @cached_property
     def current(self) -> tuple[str, ...]:
         """Nodes that have begun and are not done. For a finished task that failed: the node it failed at."""
         begun = self._states

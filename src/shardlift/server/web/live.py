@@ -32,7 +32,8 @@ Render = Callable[[], Awaitable[Shown]]
 Route = TypeVar("Route", bound=Callable[..., Awaitable[Response]])
 
 LIVE = "/live"
-_PACE_S, _SLOW_PACE_S, _FEW = 2.0, 6.0, 10  # between two events; the page says after 15 s that it has no connection
+# Between two events: usually, for a page that is slow to render, and for a crowd. After 15 s, a page says it is old.
+_PACE_S, _SLOW_PACE_S, _CROWD_PACE_S, _FEW = 2.0, 6.0, 8.0, 10
 _REST = 20  # for each second of rendering, this many pass before the next one
 _SHARED_S = 1.5
 _STREAM_S, _CHECK_S = 3600.0, 30.0  # then the browser connects again; between two looks at who is still signed in
@@ -171,7 +172,7 @@ class _Channel:
         took_s = 0.0
         while True:  # until nobody looks
             few = len(self.tokens) <= _FEW
-            await asyncio.sleep(min(max(_PACE_S, _REST * took_s), _SLOW_PACE_S) if few else _SLOW_PACE_S)
+            await asyncio.sleep(min(max(_PACE_S, _REST * took_s), _SLOW_PACE_S) if few else _CROWD_PACE_S)
             begun_s = time.monotonic()
             try:
                 await self._check_sessions()

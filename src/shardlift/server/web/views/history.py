@@ -80,8 +80,8 @@ def moments(standing: Standing, task: Task, deeds: Iterable[Deed]) -> list[Momen
     if not any(one.at == task.created_at for one in found):
         found.append(Moment(task.created_at, State.RUN, f"The {noun} began"))
     new = f"runs {standing.target.version}" if standing.target and task.kind is TaskKind.UPGRADING else "is done"
-    for row in task.steps:
-        begin = task.steps_of(row.node)[0].begin if row.order == max(SubStep) else None
+    for row in (row for row in task.steps if row.begin is not None):
+        begin = task.steps_of(row.node)[0].begin if row.order == SubStep.TASK_STATUS_UPDATE else None
         if row.status is StepStatus.FAILED and row.end is not None:
             found.append(Moment(row.end, State.BAD, text("{} failed at its {}", names.one(row.node), row.name.lower())))
         elif row.order == SubStep.DATA_MIGRATION and row.begin is not None:
