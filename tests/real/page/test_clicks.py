@@ -80,12 +80,12 @@ def plan_and_start(page: Page) -> None:
 
 def test_an_upgrade_by_clicks(site: Site, context: BrowserContext, tmp_path: Path) -> None:
     """Check, start, approve, pause, resume, fail, retry, and the report."""
-    site.create("books", speed=2)  # slow enough to pause it
+    site.add("books", "opensearch:2.19.4", 6, {"speed": 2})  # enough time to pause it before the last node
     site.create("shelf")
     page = site.sign_in(context)
     plan_and_start(page)
     see(page, "look at its first new node")
-    assert sorted(versions(site, "books")) == ["2.19.4", "2.19.4", "3.4.0"]
+    assert sorted(versions(site, "books")) == [*["2.19.4"] * 5, "3.4.0"]
     (new,) = (one for one in site.ask("GET", "clusters/books")["nodes"] if one["version"] == "3.4.0")
     expect(page.locator("#approval")).to_contain_text(new["url"])
     page.locator("#node-1 summary").click()
@@ -114,7 +114,7 @@ def test_an_upgrade_by_clicks(site: Site, context: BrowserContext, tmp_path: Pat
     assert "Node start: the engine process ended" in page.evaluate("navigator.clipboard.readText()")
     press(page, "Retry")
     see(page, "books runs OpenSearch 3.4.0")
-    assert (versions(site, "books"), page.title()) == (["3.4.0"] * 3, "✔ 3/3 books - Shardlift")
+    assert (versions(site, "books"), page.title()) == (["3.4.0"] * 6, "✔ 6/6 books - Shardlift")
     expect(page.locator("#rules")).to_contain_text("All as before")
     assert "tries again" not in page.locator("#state").inner_text()
 

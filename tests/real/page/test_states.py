@@ -8,7 +8,7 @@ from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, expect
 
 from tests.real.gallery import Gallery
-from tests.real.site import Site
+from tests.real.site import Site, fact
 
 # The headline of each state, and whether a person must act.
 STATES = {
@@ -62,8 +62,8 @@ def test_each_state(site: Site, browser: Browser) -> None:
                 if state and scheme == "light":
                     headline, must_act = STATES[state]
                     expect(page.locator("h1")).to_contain_text(headline)
-                    answers = page.locator("#facts div", has_text="Must you act?").locator("dd").all_inner_texts()
-                    assert [one.split()[0] for one in answers] == ([must_act] if must_act else []), state
+                    answers = [re.compile(rf"^{must_act}\b")] if must_act else []
+                    expect(fact(page, "Must you act?")).to_have_text(answers)
                     assert page.locator("main .btn.main").count() <= (must_act != "No"), state
                     agrees_with_the_cluster(site, page, headline.split()[0].rstrip(":"))
                 found = axe.run(page, options={"resultTypes": ["violations"], **rules})
