@@ -261,7 +261,8 @@ def test_an_upgrade_without_scripts(site: Site, browser: Browser) -> None:
     with browser.new_context(java_script_enabled=False) as context:
         page = site.sign_in(context, "/clusters/books/upgrade?image=opensearch:3.4.0&canary=yes")
         press(page, "Start the upgrade")
-        until(lambda: page.reload() and "waits for you" in page.locator("h1").inner_text())
+        # A reload by the test could collide with the form's redirect or with that of the page.
+        expect(page.locator("h1")).to_contain_text("waits for you")
         page.locator("#node-1 .cover").click()
         expect(page.locator("tr", has_text="Node start")).to_contain_text("The engine runs as process")
         assert "refresh" not in page.content()
