@@ -37,6 +37,7 @@ PRIVATE_FILE = 0o600
 
 # The widest mode of each folder of a home, by pattern.
 _FOLDERS = {
+    "host-commands": PRIVATE,
     "images": PASSAGE,
     "images/engines": PASSAGE,
     "images/archives": PRIVATE,
@@ -49,8 +50,8 @@ _FOLDERS = {
 _NODE = 0o751  # the group of a node's folder is that of its engine's user
 # Our files by name, because a home may have files of others. `master.key` is not among them: if others can read it,
 # `store.encryption` reports that, because the key must then be replaced.
-_FILES = ("shardlift.*", "home.id", "serve.json*", "serve.lock", "credentials.toml*", "master.key.lock", "users.lock")
-_NAMES = (*_FILES, "master.key*", "images", "jvms", "nodes", "sim", "lost+found")
+_FILES = ("shardlift.*", "home.id*", "serve.json*", "serve.lock", "credentials.toml*", "master.key.lock", "users.lock")
+_NAMES = (*_FILES, "master.key*", "host-commands", "images", "jvms", "nodes", "sim", "lost+found")
 # A database whose content is now in PostgreSQL has this name, and the time.
 _COPIED = "shardlift.db.copied-"
 # Files that a home only has after its first project, and those that it only has after its first start. Images are not

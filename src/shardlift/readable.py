@@ -14,7 +14,7 @@ _SHORT_S, _MINUTE_S, _HOUR_S, _DAY_S = 10, 60, 3600, 86_400
 def size(count: float) -> str:
     """Return bytes in the largest unit of which there is at least one: `166.7 GiB`."""
     for unit in ("B", "KiB", "MiB", "GiB"):
-        if count < _KIB:
+        if round(count, 0 if unit == "B" else 1) < _KIB:
             return f"{count:.{0 if unit == 'B' else 1}f} {unit}"
         count /= _KIB
     return f"{count:.1f} TiB"

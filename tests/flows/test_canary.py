@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from shardlift.errors import BusyError
 from shardlift.execution.executor import Event
 from shardlift.model import EXCLUDE_NAME, Policy, StepStatus, Strategy, TaskStatus, WaitAction, WaitKind
+from shardlift.service.requests import UpgradeRequest
 from shardlift.simulator.parts import IndexSpec
-from tests.worlds import Lab, once
+from tests.worlds import NEW, Lab, once
 
 VIRTUAL_TIME = True
 CANARY = Policy(canary=True)
@@ -38,7 +40,10 @@ async def test_a_canary_has_no_copy_until_a_person_approves_it(lab: Lab, strateg
         assert copies_on(lab, canary) == 0
         assert lab.world.persistent[EXCLUDE_NAME] == canary
         assert not driving.done()
-        assert (await lab.service.approve(task.id)).approved
+        with pytest.raises(BusyError, match="is busy: UPGRADING"):
+            await lab.service.check(UpgradeRequest(lab.cluster.id, NEW.id))
+        approved = await lab.service.approve(task.id)
+        assert (approved.approved, approved.waits) == (True, None)
         await lab.service.approve(task.id)
         await driving
     assert lab.world.failed_writes == 0

@@ -143,7 +143,7 @@ def test_check_reports_findings_and_ends_with_three_when_one_blocks(books):
     code, text, err = books("check", "books", "--to", " OpenSearch 3.4.0", "--backup-check")
     assert code == 3
     assert "remedy: run `shardlift snapshot create books`" in text
-    assert "the upgrade is refused" in err
+    assert "a rule forbids it" in err
 
 
 def test_check_writes_its_report_for_a_known_cluster_too(books, tmp_path):

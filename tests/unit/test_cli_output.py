@@ -108,6 +108,7 @@ def test_people_read_units_and_times() -> None:
     shown = task_fields(task, "books", "opensearch:3.4.0")
     assert (shown["moved"], shown["created"]) == ("166.7 GiB", "2023-01-05 02:23:39 UTC")
     assert (task["bytes_moved"], task["image_id"]) == (178_956_970_660, IMAGE.id)
+    assert task_fields(task | {"bytes_moved": 2**30 - 1}, "books", None)["moved"] == "1.0 GiB"
 
 
 @pytest.mark.parametrize(

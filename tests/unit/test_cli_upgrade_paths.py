@@ -56,6 +56,8 @@ def test_an_upgrade_path_starts_only_when_a_person_approves_it(books) -> None:
     assert books("route", "abort", "books", "--json")[1]["status"] == "ABORTED"
     assert books("task", "show", task["task_id"], "--json")[1]["aborting"] is True
     assert books("route", "resume", "books")[0] == 3
+    code, ended, _ = books("route", "watch", "books", "--json")
+    assert (code, ended["hops"][0]["status"]) == (1, "FAILED"), "it waits for the end of the aborted task"
 
 
 def test_an_upgrade_path_goes_through_the_requested_images(books, tmp_path: Path) -> None:

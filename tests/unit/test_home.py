@@ -93,11 +93,12 @@ def test_an_older_home_is_closed_at_the_next_start(shardlift: Shardlift, home: P
     make_cluster(shardlift)
     node = home / "nodes" / "cluster" / "node"
     engine = home / "images" / "engines" / "image"
-    for folder in (node / "run", engine / "lib", home / "images" / "cache", home / "jvms"):
+    for folder in (node / "run", engine / "lib", home / "images" / "cache", home / "jvms", home / "host-commands"):
         folder.mkdir(parents=True)
     for file in ("serve.lock", "nodes/cluster/node/stop.lock", "images/cache/x.lock", "images/added.toml.lock"):
         (home / file).touch()
-    (engine / "lib" / "core.jar").touch()
+    for file in (engine / "lib" / "core.jar", home / "home.id.lock", home / "host-commands" / "ssh.log"):
+        file.touch()
     for path in (home, *home.rglob("*")):
         if path.name != "master.key":  # `test_keys` has that: it is reported, not corrected
             path.chmod(0o755 if path.is_dir() else 0o644)

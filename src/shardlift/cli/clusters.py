@@ -205,7 +205,7 @@ def _show(client: Client, cluster: Document, *, as_json: bool) -> None:
     }
     spares = cluster["spares"] or []
     sometimes = {
-        "route": upgrade_path_words(route) if route else None,
+        "upgrade path": upgrade_path_words(route) if route else None,
         "spares": ", ".join(node["name"] for node in spares),
         "traffic hook": hook,
         "created": moment(cluster["created_at"]),

@@ -183,7 +183,7 @@ def print_upgrade_path(document: Document, *, as_json: bool) -> None:
     hops = document["hops"]
     print_fields(
         {
-            "route": document["route_id"],
+            "upgrade path": document["route_id"],
             "status": document["status"],
             "hop": f"{document['hop']} of {document['hops_total']}",
             "waits for": document["waiting_for"],
@@ -230,7 +230,8 @@ def watch_upgrade_path(session: Session, ref: str, *, as_json: bool) -> int:
 def _follow_hops(client: Client, path: Document) -> Document:
     """Show each hop's task. Return the path once it has ended or waits for a person."""
     shown, said = -1, ""
-    while path["status"] == UpgradePathStatus.RUNNING:  # each task is bounded in time
+    # The task of an aborted path still runs to its next safe point. Each task is bounded in time.
+    while any(one["status"] == UpgradePathStatus.RUNNING for one in (path, *path["hops"])):
         hop = path["hops"][path["hop"] - 1] if path["hop"] else None
         if hop is not None and path["hop"] != shown:
             shown = path["hop"]

@@ -218,7 +218,7 @@ def print_report(client: Client, report: Document) -> None:
     if about:
         print_fields(about)
     if report["plan"] is None:
-        say("the upgrade is refused: see the findings marked `block`")
+        say("a rule forbids it: see the findings marked `block`")
         return
     if report["forecast"] is None:
         say("the plan is empty, because all nodes run the target already")

@@ -13,7 +13,7 @@ from shardlift.model.cluster import Strategy
 from shardlift.model.image import Image
 from shardlift.model.plan import Plan
 from shardlift.model.policy import Policy
-from shardlift.model.wait import Wait, paused
+from shardlift.model.wait import Wait, WaitKind, paused
 from shardlift.readable import some
 
 
@@ -33,7 +33,7 @@ class TaskKind(StrEnum):
 
 _DONE_WORDS = {
     TaskKind.UPGRADING: "run {image}",
-    TaskKind.AZ_MIGRATION: "are where they are to be",
+    TaskKind.AZ_MIGRATION: "are in their new zone",
     TaskKind.REPLACING: "are replaced",
     TaskKind.REBOOTING: "are restarted",
 }
@@ -186,7 +186,9 @@ class Task:
             return None
         if self.at_rest and self.paused:
             return self.between_nodes or paused(self.id)
-        return self.between_nodes or next((waits for row in self.steps if (waits := row.waits)), None)
+        waits = self.between_nodes or next((waits for row in self.steps if (waits := row.waits)), None)
+        # The sub-step notices an approval only at its next look.
+        return None if waits and waits.kind is WaitKind.APPROVAL and self.approved else waits
 
     @cached_property
     def begun_at(self) -> datetime | None:

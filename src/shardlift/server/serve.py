@@ -129,7 +129,7 @@ async def _serve(
                 starting.cancel()
                 with suppress(asyncio.CancelledError):
                     await starting
-        _log.info("stopped; unfinished tasks continue at the next start")
+        _log.info("stopped")
 
 
 def _warn(doubts: tuple[str, ...]) -> None:

@@ -88,7 +88,7 @@ from shardlift.store.keys import KeyStore
 from shardlift.store.leases import Leases
 from shardlift.store.sessions import SessionStore
 from shardlift.store.snapshots import SnapshotStore
-from shardlift.store.store import Store, require_available, require_free, require_idle
+from shardlift.store.store import Store, require_free, require_idle
 
 _WAIT_MAX_S = 60.0
 _WISHES = {
@@ -307,7 +307,7 @@ class Service:
         A rehearsal brings the image to the hosts, and removes it again.
         """
         cluster = await self.adoption.refreshed(await self.cluster(request.cluster_id, project_id), keep=False)
-        require_available(cluster.name, cluster.status)
+        require_free(cluster)  # the rules would blame others for the settings of a running task
         image, intent = self.backend.target(cluster, request.image), upgrade_intent(cluster, request)
         if not intent.rehearse:
             with self.activities.recording(cluster.id):
@@ -356,6 +356,7 @@ class Service:
     async def check_move(self, request: Move, project_id: str | None = None) -> CheckReport:
         """Check what `move` would do. Changes nothing."""
         cluster = await self.cluster(request.cluster_id, project_id)
+        require_free(cluster)
         with self.activities.recording(cluster.id):
             return await self._node_work.check(cluster, request)
 

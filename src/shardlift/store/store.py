@@ -503,7 +503,7 @@ async def _require_idle(connection: AsyncConnection, found: Cluster) -> None:
     task_id = await connection.scalar(running)
     if task_id is not None:
         raise BusyError(
-            f"cluster {found.name} cannot be deleted: task {task_id} runs on it",
+            f"cluster {found.name} is busy: task {task_id} runs on it",
             field="cluster",
             value=found.name,
             remedy=f"wait for the end of the task, or run `{command('shardlift task abort {} --watch', task_id)}`",
@@ -511,7 +511,7 @@ async def _require_idle(connection: AsyncConnection, found: Cluster) -> None:
     path = select(route.c.id).where(route.c.cluster_id == found.id, route.c.status == str(UpgradePathStatus.RUNNING))
     if await connection.scalar(path) is not None:
         raise BusyError(
-            f"cluster {found.name} cannot be deleted: an upgrade of several hops is under way",
+            f"cluster {found.name} is busy: an upgrade path runs on it",
             field="cluster",
             value=found.name,
             remedy=f"wait for its end, or run `{command('shardlift route abort {}', found.name)}`",

@@ -211,7 +211,7 @@ class Trial:
         return task, retries
 
     async def _approve(self, service: Service, task: Task) -> None:
-        if task.waits and task.waits.kind is WaitKind.APPROVAL and not task.approved:
+        if task.waits and task.waits.kind is WaitKind.APPROVAL:
             if task.execute_times == 1:  # after a failure, the person may have started it
                 self._canary_is_empty(task)
             await self.clock.sleep(self.dice.uniform(0, 30))
