@@ -122,7 +122,7 @@ def change_before_log() -> Iterator[None]:
 
 @contextmanager
 def old_snapshot_is_written_back() -> Iterator[None]:
-    """Restore the old value, even if someone else has changed it since."""
+    """Restore the old value, even if another client has changed it since."""
 
     async def undo(self: UndoLog, change: Any) -> str:
         if change.kind == "voting":
@@ -189,7 +189,7 @@ def raised_limit_stays() -> Iterator[None]:
 
 @contextmanager
 def their_limit_is_overruled() -> Iterator[None]:
-    """Set and restore the recovery limit, even if someone else has changed it."""
+    """Set and restore the recovery limit, even if another client has changed it."""
     set_limit, undo = UndoLog.set_limit, UndoLog._undo
 
     async def anything(self: UndoLog, key: str, value: str | None, *, known: Any) -> bool:

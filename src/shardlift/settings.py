@@ -112,10 +112,12 @@ class Settings(BaseSettings):
         description="Apprise URL that gets the same messages, such as `tgram://token/chat`, or a file with one on each "
         "line; needs the extra `apprise`",
     )
-    oidc_issuer: str = Field(default="", description="URL of an OpenID Connect provider, through which people sign in")
+    oidc_issuer: str = Field(
+        default="", description="URL of an OpenID Connect provider, through which operators sign in"
+    )
     oidc_client_id: str = Field(default="shardlift", description="name under which the provider knows this server")
     oidc_client_secret_file: str = Field(default="", description="file with the secret that the provider has given it")
-    oidc_groups_claim: str = Field(default="groups", description="claim of the provider that lists a person's groups")
+    oidc_groups_claim: str = Field(default="groups", description="claim of the provider that lists a user's groups")
     oidc_operators: str = Field(
         default="", description="groups whose members may upgrade clusters, separated by commas; others may only look"
     )
@@ -137,7 +139,7 @@ class Settings(BaseSettings):
     drain_stalled_s: float = Field(
         default=31,
         ge=0,
-        description="sub-step 0 fails if no copy has moved for so long and the engine refuses to move one for good",
+        description="sub-step 0 fails if no copy has moved for so long and the engine refuses a move permanently",
     )
     moves_max: int = Field(default=32, ge=1, le=100, description="how many explicit moves of shard copies run at once")
     moves_max_bytes: int = Field(
@@ -246,7 +248,7 @@ class Settings(BaseSettings):
         ge=0,
         le=100_000,
         description="for how many days a server keeps tasks that have ended, besides the newest of each cluster; "
-        "0 for ever",
+        "0: no limit",
     )
     audit_file: str = Field(default="", description="file that gets each record of the audit log as a line of JSON")
     audit_syslog: str = Field(

@@ -244,5 +244,5 @@ async def test_an_abort_ends_the_wait_for_a_node_that_nobody_can_start(lab: Lab)
         await lab.service.abort(task.id)
         await driving
     ended = await lab.task(task)
-    assert (ended.status, "someone aborted the task while" in str(ended.fail_message)) == (TaskStatus.FAILED, True)
+    assert (ended.status, "an operator aborted the task while" in str(ended.fail_message)) == (TaskStatus.FAILED, True)
     assert not lab.world.persistent

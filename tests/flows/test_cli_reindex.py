@@ -85,7 +85,7 @@ async def test_an_aborted_operation_leaves_all_indices_writable(lab: Lab) -> Non
     while lab.world.indices["index-0"].writable:
         await lab.clock.sleep(0.1)
     ended = await lab.service.operations.abort(operation.id)
-    assert "someone aborted" in str(ended.error)
+    assert "an operator aborted" in str(ended.error)
     assert {*lab.world.indices} == {"index-0", "index-1"}
     assert all(index.writable for index in lab.world.indices.values())
 

@@ -194,7 +194,7 @@ def test_a_paused_task_names_its_node_and_the_reason(css: Emulator) -> None:
     upgrade(css).raise_for_status()
     begun = until(lambda: newest(css), lambda task: task["currentNodeDetail"][0]["status"] != "WAITING")
     css.call("POST", f"/api/v1/tasks/{begun['id']}/pause")
-    task = until(lambda: newest(css), lambda task: "someone to resume it" in task["currentNodeDetail"][12]["desc"])
+    task = until(lambda: newest(css), lambda task: "an operator to resume it" in task["currentNodeDetail"][12]["desc"])
     assert (task["status"], task["currentNodeDetail"][12]["status"]) == ("RUNNING", "RUNNING")
     done = css.call("GET", f"/api/v1/tasks/{task['id']}")["nodes_completed"]
     assert task["currentNodeName"] == task["totalNodes"].split(",")[done - 1]

@@ -63,7 +63,7 @@ async def test_crash_at_every_point_of_a_move(lab: Lab) -> None:
     met, _ = await lab.crash_everywhere(task.id)
     await lab.drive()
     done = await assert_moved(lab, task, {AWARE_OF: "zone", FORCED_ZONES: AFTER})
-    assert "someone else" not in (done.fail_message or "")
+    assert "another client" not in (done.fail_message or "")
     assert {("before", "put_setting"), ("after", "put_setting")} <= {
         point[:2] for point in met if isinstance(point, tuple) and FORCED_ZONES in point[2]
     }

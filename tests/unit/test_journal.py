@@ -186,7 +186,7 @@ async def test_the_undo_log_has_each_change_until_it_is_reverted(lab: Lab) -> No
     assert (first.key, second.key, first.before, first.ours) == ("a.first", "b.second", None, "1")
     await journal.change_ours(first.id, "1,2")
     await journal.change_before(first.id, "0")
-    await journal.change_restored(second.id, "someone else changed it")
+    await journal.change_restored(second.id, "another client changed it")
     assert [(one.before, one.ours) for one in await journal.open_changes()] == [("0", "1,2")]
     assert await held_settings(database) == ((lab.cluster.id, task.id, "a.first"),)
     assert [(one.key, reverted) for one, reverted in await changes_of(database, task.id)] == [

@@ -72,7 +72,7 @@ def test_each_state_of_a_task_that_an_alert_names_exists() -> None:
     cases = {
         "running": task,
         "failed": replace(task, status=TaskStatus.FAILED),
-        "paused": replace(task, between_nodes=Wait(WaitKind.PAUSE, "someone to resume it")),
+        "paused": replace(task, between_nodes=Wait(WaitKind.PAUSE, "an operator to resume it")),
         "waits_for_approval": replace(task, between_nodes=Wait(WaitKind.APPROVAL, "approval")),
         "waits_for_person": replace(task, between_nodes=Wait(WaitKind.HOST, "the host")),
     }

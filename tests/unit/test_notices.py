@@ -86,7 +86,7 @@ async def test_a_message_arrives_once_also_after_a_restart(fast_home: Path, rece
     assert signature == f"sha256={hmac.new(b'secret', body, hashlib.sha256).hexdigest()}"
     found = json.loads(body)
     assert (found["cluster"], found["task_id"], found["nodes_total"]) == (world.cluster.name, task.id, 3)
-    assert found["text"] == f"{world.cluster.name} waits for you: someone to resume it."
+    assert found["text"] == f"{world.cluster.name} waits for you: an operator to resume it."
 
 
 async def test_a_new_message_ends_the_storage_of_old_ones(fast_home: Path, receiver: str) -> None:

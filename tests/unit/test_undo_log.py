@@ -1,4 +1,4 @@
-"""Shardlift restores each cluster setting that it has changed, unless someone else has changed it since."""
+"""Shardlift restores each cluster setting that it has changed, unless another client has changed it since."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ async def test_a_value_changes_and_returns_in_the_layer_that_is_in_force(lab: La
 async def test_the_value_of_someone_else_stays_and_is_reported(lab: Lab, log: UndoLog) -> None:
     await log.set_value(REBALANCE, "none")
     lab.world.persistent[REBALANCE] = "primaries"
-    assert await log.restore() == (f"someone else changed {REBALANCE} from 'none' to 'primaries'; it stays so",)
+    assert await log.restore() == (f"another client changed {REBALANCE} from 'none' to 'primaries'; it stays so",)
     assert lab.world.persistent == {REBALANCE: "primaries"}
 
 
@@ -43,7 +43,7 @@ async def test_the_value_of_someone_else_counts_after_the_task_not_during_it(lab
     await log.set_value(REBALANCE, "none")
     lab.world.persistent[REBALANCE] = "replicas"
     (note,) = await log.reassert()
-    assert "someone else" in note
+    assert "another client" in note
     assert lab.world.persistent == {REBALANCE: "none"}
     assert await log.reassert() == ()
     lab.world.persistent[REBALANCE] = "primaries"
@@ -114,7 +114,7 @@ async def test_the_limit_of_someone_else_counts_at_once(lab: Lab, log: UndoLog, 
     lab.world.put_cluster_setting("persistent", RATE, theirs)
     assert not await log.set_limit(RATE, "80b", known=["40b"])
     assert not await log.set_limit(RATE, "80b", known=None), "this task leaves the limit alone from then on"
-    assert f"someone else changed {RATE}" in (await log.restore())[0]
+    assert f"another client changed {RATE}" in (await log.restore())[0]
     assert lab.world.persistent == ({} if theirs is None else {RATE: theirs})
     assert await log.limit_disputed(RATE), "a retry leaves it alone, too"
 

@@ -115,7 +115,7 @@ async def test_the_old_zone_leaves_the_list_first_and_the_new_zone_joins_it_last
             continue
         break
     assert lab.world.persistent == {AWARE_OF: "zone", FORCED_ZONES: lists[2]}
-    assert "someone else" not in said
+    assert "another client" not in said
     assert len(met) == 2 * (len({*lists}) - 1), "before and after each change"
 
 
@@ -142,7 +142,7 @@ async def test_the_list_of_someone_else_stays(lab: Lab, theirs: str | None) -> N
     if theirs == AFTER:
         assert said == f"{FORCED_ZONES} is now {AFTER}"
     else:
-        assert "someone else" in said
+        assert "another client" in said
         assert "is now" not in said
 
 
@@ -193,7 +193,7 @@ async def test_awareness_is_on_after_crashes_too(lab: Lab) -> None:
     for _ in range(2):
         with pytest.raises(Crash):
             await mover.end()
-    assert "someone else" not in await mover.end()
+    assert "another client" not in await mover.end()
     assert lab.world.persistent == {AWARE_OF: "zone"}
 
 

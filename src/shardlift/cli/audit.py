@@ -57,7 +57,7 @@ def verify(
     ] = None,
     as_json: AsJson = False,
 ) -> None:
-    """Check whether someone has changed, removed or inserted records. By default in the database."""
+    """Check whether records were changed, removed or inserted. By default in the database."""
     if files:
         from shardlift.store.audit_chain import verify_lines  # noqa: PLC0415 - slow to import
 

@@ -22,7 +22,7 @@ def docs(
     *,
     as_json: AsJson = False,
 ) -> None:
-    """Show a page of the documents, or list all pages."""
+    """Show a page of the manual, or list all pages."""
     known = pages()
     if page is None:
         titles = {name: headings(text)[0][2] for name, text in known.items()}

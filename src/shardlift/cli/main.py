@@ -1,6 +1,6 @@
 """The root command, and the one place that turns errors into messages and exit codes.
 
-Exit codes: 0 done, 1 the task failed, 2 wrong usage, 3 refused by checks, 4 not found, 5 busy, 130 ended by Ctrl-C.
+Exit codes: 0 done, 1 failed, 2 wrong usage, 3 refused, 4 not found, 5 busy, 130 ended by Ctrl-C.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ COMMANDS = {
     "masterkey": ("keys.master", "The key that encrypts the secrets in the database."),
     "agency": ("agencies.app", "Agencies: names for what CSS requests may do."),
     "audit": ("audit.app", "Who requested which change."),
-    "docs": ("docs.docs", "The documents of this version."),
+    "docs": ("docs.docs", "The manual of this version."),
     "demo": ("demo.demo", "Upgrade a real cluster under load, prove that no data was lost, and clean up."),
     "emulate": ("emulate.emulate", "Serve the CSS API with a simulated cluster, to test automation against."),
     "fault": ("faults.app", "Make simulated clusters fail on demand."),
@@ -115,7 +115,7 @@ def root(
 
     Shardlift keeps its data in the folder SHARDLIFT_HOME.
 
-    Exit codes: 0 done, 1 the task failed, 2 wrong usage, 3 refused by checks, 4 not found, 5 busy.
+    Exit codes: 0 done, 1 failed, 2 wrong usage, 3 refused, 4 not found, 5 busy.
     """
     context.obj.url = url or None
 

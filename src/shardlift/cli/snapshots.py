@@ -80,7 +80,7 @@ def _found(wanted: Document, listed: list[Document]) -> Document:
     for one in listed:
         if one["snapshot_id"] == wanted["snapshot_id"]:
             return one
-    raise NotFoundError(f"someone deleted snapshot {wanted['name']} while it ran", remedy="take another one")
+    raise NotFoundError(f"another client deleted snapshot {wanted['name']} while it ran", remedy="take another one")
 
 
 def _print(snapshot: Document, *, as_json: bool) -> None:

@@ -131,7 +131,7 @@ async def _keep_forced(undo_log: UndoLog, engine: Engine, forced: ForcedZones | 
     settings = await engine.settings()
     now = settings.effective(FORCED_ZONES) if held is None else settings.layer(held.layer).get(FORCED_ZONES)
     if await undo_log.value_disputed(FORCED_ZONES):
-        return (f"someone else changed {FORCED_ZONES}, and it stays so: check that it fits the new zones",)
+        return (f"another client changed {FORCED_ZONES}, and it stays so: check that it fits the new zones",)
     was = words(now if held is None else held.before) or forced.configured
     here = {node.zone for node in await engine.nodes() if node.holds_data and node.zone is not None}
     after = forced.after(was, here)

@@ -194,7 +194,7 @@ class StepContext:
     async def unless_aborted(self, when: str) -> None:
         """Call it where the task may end. Raises AbortedError if someone wants that."""
         if (await self.control()).aborting:
-            raise AbortedError(f"someone aborted the task {when}")
+            raise AbortedError(f"an operator aborted the task {when}")
 
     async def rounds(self, timeout_s: float, *, pause_last_s: float = _PAUSE_LAST_S) -> AsyncIterator[float]:
         """Yield the seconds left until `timeout_s` have passed, with growing pauses of up to `pause_last_s`.

@@ -104,7 +104,7 @@ async def _assert_exclusion(ctx: StepContext, member: NodeSeen, progress: _Progr
         return
     if progress.reasserted > _REASSERTED_MAX:
         raise StepFailedError(
-            "someone removes the exclusion of the node again and again",
+            "another client removes the exclusion of the node again and again",
             evidence={"key": EXCLUDE_ID, "now": excluded, "set_again": progress.reasserted - 1},
             remedy=f"find out what resets {EXCLUDE_ID}, stop it during the upgrade, then retry",
         )

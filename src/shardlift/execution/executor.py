@@ -289,7 +289,7 @@ class Executor:
                 continue
             may_abort = await self._before_steps(partial(self._may_abort_before, todo, step))
             if may_abort and (await self._context.journal.control(self._task.id)).aborting:
-                raise AbortedError("someone aborted the task")
+                raise AbortedError("an operator aborted the task")
             resuming, self._resuming = self._resuming, False
             if step in AT_ONCE and len(todo) > 1:
                 await self._run_at_once(todo, step, resuming=resuming)

@@ -72,7 +72,7 @@ class NextNode:
         self.journal.lease.check()
         control = await self.journal.control(self.task.id)
         if control.aborting:
-            raise AbortedError("someone aborted the task")
+            raise AbortedError("an operator aborted the task")
         if control.paused:
             raise SuspendedError(paused(self.task.id))
         windows, now = control.policy.windows, self.clock.now()
@@ -104,7 +104,7 @@ class NextNode:
         evidence = {"task_id": self.task.id, "findings": [one.as_dict() for one in findings]}
         if gates.on_breach is OnBreach.PAUSE or waited_s >= gates.wait_timeout_s:
             waited = f" for {waited_s:.0f} s" if gates.on_breach is OnBreach.WAIT else ""
-            reason = f"someone to reduce the load and resume it; its gates were closed{waited} ({seen})"
+            reason = f"an operator to reduce the load and resume it; its gates were closed{waited} ({seen})"
             raise SuspendedError(Wait(WaitKind.PAUSE, reason, evidence), pause=True)
         reason = f"its gates ({seen}); it pauses after {gates.wait_timeout_s:.0f} s of that"
         await self._report(Wait(WaitKind.GATES, reason, evidence))

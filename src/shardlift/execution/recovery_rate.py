@@ -30,7 +30,7 @@ _log = structlog.get_logger(__name__)
 _LOOK_S = 10.0
 _REFUSALS = frozenset({400, 401, 403})
 _IDLE = LoadSeen(Load.ALARM, "nothing moves")
-_THEIRS = "someone else has changed it"
+_THEIRS = "another client has changed it"
 
 
 async def with_raised_rate(ctx: StepContext, work: Callable[[StepContext], Awaitable[Outcome]]) -> Outcome:

@@ -134,7 +134,7 @@ class Reindexing:
         now = await self._patiently(lambda: self._engine.indices.read(old.name))
         if now is None or not now.blocked:
             raise ShardliftError(
-                f"someone removed the write block of {old.name}, so its new index may lack documents",
+                f"another client removed the write block of {old.name}, so its new index may lack documents",
                 remedy="leave the index alone until its new one is complete, and try again",
             )
         await self._take_over(old, new)

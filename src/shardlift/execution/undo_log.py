@@ -57,10 +57,10 @@ class UndoLog:
         return tuple(notes)
 
     async def _set_again(self, change: SettingChange, now: str | None) -> str:
-        """Set our value again. If someone else has changed it, record their value and return a line."""
+        """Set our value again. If another client has changed it, record their value and return a line."""
         note = ""
         if now != change.before:
-            note = f"someone else set {change.key} to {now!r}; Shardlift keeps it at {change.ours!r} until the end"
+            note = f"another client set {change.key} to {now!r}; Shardlift keeps it at {change.ours!r} until the end"
             # The new row comes first. In the other order, a crash in between would lose our change.
             await self._add(VALUE, change.layer, change.key, before=now, ours=change.ours)
             await self._journal.change_restored(change.id, note)
@@ -138,11 +138,11 @@ class UndoLog:
     # a limit that others may change at any time: their value always wins
 
     async def limit_disputed(self, key: str) -> bool:
-        """Whether someone else changed the limit before a retry of this task. Then their value stays."""
+        """Whether another client changed the limit before a retry of this task. Then their value stays."""
         return await self._journal.disputed(self._task_id, key)
 
     async def set_limit(self, key: str, value: str | None, *, known: Collection[str | None] | None) -> bool:
-        """Set a limit; None restores the value before this task. Return False if someone else has changed it.
+        """Set a limit; None restores the value before this task. Return False if another client has changed it.
 
         `known`: the values that the limit can have if nobody else changed it; None means those in the undo log. A
         value of someone else stays, and the log records it, so that this task leaves the limit alone from then on.
@@ -301,11 +301,11 @@ class UndoLog:
 
     async def _undo_value(self, change: SettingChange, now: str | None) -> str:
         if change.kind == LIMIT and not change.ours:
-            return f"someone else changed {change.key}; it stays at {now!r}"
+            return f"another client changed {change.key}; it stays at {now!r}"
         if now == change.before:
             return ""
         if now not in _our_values(change):
-            return f"someone else changed {change.key} from {change.ours!r} to {now!r}; it stays so"
+            return f"another client changed {change.key} from {change.ours!r} to {now!r}; it stays so"
         await self._put_back(change, change.before)
         return ""
 

@@ -239,7 +239,7 @@ class HostAgent(NodeAgent):
     async def finish(self, key: str, unit: str) -> tuple[str, ...]:
         """Let anything start the engine from now on, because its configuration is complete.
 
-        Return the files that the package has put beside those that people have edited.
+        Return the files that the package has put beside those that operators have edited.
         """
         return Answer(await self._call("finish", key, unit)).texts("proposed")
 

@@ -215,7 +215,7 @@ class Machines(Driver):
     """Nodes on machines of their own. These reboot, and a node can move to another one."""
 
     async def preview_move(self, node: Node, host: NewHost, *, zone: str | None) -> Mapping[str, tuple[str, ...]]:
-        """Return what a move would change in people's files: diffs without passwords, by node.
+        """Return what a move would change in configuration files: diffs without passwords, by node.
 
         Raises DriverError if a certificate of the node is not valid for its new address.
         """

@@ -252,7 +252,7 @@ class Units(AgentDriver, Revertible):
             await asyncio.sleep(LOOK_S)
 
     async def restore(self, node: Node, image: Image, *, key: str, zone: str | None = None) -> Restored:
-        """Change what the target refuses in files that people have edited. The package has replaced all others.
+        """Change what the target refuses in files that operators have edited. The package has replaced all others.
 
         Until this ends, nothing can start the engine.
         """

@@ -22,11 +22,11 @@ class Installed:
 
 @dataclass(frozen=True, slots=True)
 class Rehearsal:
-    """A start of a copy of the node with the target, beside the running node and cut off from everything.
+    """A start of a copy of the node with the target, beside the running node and in a sandbox without network.
 
     `starts`: None if nobody knows. `cause`: why it does not start, in the engine's own words, or why nobody knows.
     `restarts`: whether the copy starts with the present version; None if unknown or not asked. `changes`: what
-    Shardlift changes in people's files for the target. `diffs`: the same as unified diffs, without passwords.
+    Shardlift changes in configuration files for the target. `diffs`: the same as unified diffs, without passwords.
     `earlier`: no copy had to start, because one did within a day, and nothing has changed since.
     """
 

@@ -56,7 +56,7 @@ class NodePlan:
 
     `drained`: all copies leave the node before it stops. `moves_last_copies`: only copies that are started nowhere else
     leave it. `fresh_data`: the node comes back with an empty data folder. `repair`: the node was already out of the
-    cluster when Shardlift made the plan. `canary`: the node takes no shard copies until somebody approves it.
+    cluster when Shardlift made the plan. `canary`: the node takes no shard copies until an operator approves it.
     `from_version`: empty if unknown. `to_zone`: the new zone; None if the node stays in its zone.
 
     `spare`: the spare node that joins before copies leave this node. `fills`: the node that takes these copies: the

@@ -119,4 +119,4 @@ class Wait:
 
 def paused(task_id: str) -> Wait:
     """Return why a task waits that a person has paused."""
-    return Wait(WaitKind.PAUSE, "someone to resume it", {"task_id": task_id})
+    return Wait(WaitKind.PAUSE, "an operator to resume it", {"task_id": task_id})

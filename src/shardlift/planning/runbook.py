@@ -106,7 +106,9 @@ def _rejoin(rule_input: RuleInput, plan: Plan, node: NodePlan, excluded: list[st
     if plan.strategy.keeps_data:
         yield _put(name, ALLOCATION_ENABLE, None, until="" if node.canary else _GREEN)
     if node.canary:
-        yield Action(name, "you", f"check that {named(name)} works; it has no shard copies yet", "somebody approves it")
+        yield Action(
+            name, "you", f"check that {named(name)} works; it has no shard copies yet", "an operator approves it"
+        )
     for key in reversed(excluded):
         yield _put(name, key, None, until=_GREEN if key == excluded[0] else "")
     if rule_input.cluster.traffic_hook is not None:

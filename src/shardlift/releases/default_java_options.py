@@ -15,7 +15,7 @@ _FILE = "default_java_options.toml"
 
 
 def default_options(engine: EngineKind, version: Version, lines: Iterable[str]) -> frozenset[str]:
-    """Return the lines of the vendor's file that people have edited until it had these lines.
+    """Return the lines of the vendor's file that operators have edited until it had these lines.
 
     They may have kept it since an older release, so this is the file that differs least. The result also has all other
     lines that are a vendor's, comments included. `version`: the present release.

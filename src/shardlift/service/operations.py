@@ -158,7 +158,7 @@ class Operations:
             error = None
         except asyncio.CancelledError:  # by `abort` or `close`, which wait for the record below
             if progress.aborted:
-                error = ShardliftError("someone aborted the operation", remedy="repeat the request to continue")
+                error = ShardliftError("an operator aborted the operation", remedy="repeat the request to continue")
             _log.warning("operation_stopped", action=progress.operation.action, subject=progress.operation.subject)
         except ShardliftError as failure:
             error = failure

@@ -199,7 +199,7 @@ class CheckReport:
     """The result of a check, which changes nothing. `plan` is None if a finding blocks.
 
     `forecast`: the dry run, also of a plan that a finding blocks; None if there is nothing to do. `file_changes`: what
-    the upgrade would change in people's files, if a rehearsal has shown it. `snapshots`: None for a later hop.
+    the upgrade would change in configuration files, if a rehearsal has shown it. `snapshots`: None for a later hop.
     `read_first`: the vendor's page about breaking changes, None without a new major version.
     """
 

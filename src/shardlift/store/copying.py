@@ -116,7 +116,7 @@ def hold_work(connection: Connection, now: datetime) -> tuple[str, ...]:
     running = task.c.status == str(TaskStatus.RUNNING)
     ids = tuple(connection.execute(select(task.c.id).where(running).order_by(task.c.sequence)).scalars())
     for task_id in ids:
-        reason = "someone to compare it with the cluster, because it comes from a backup"
+        reason = "an operator to compare it with the cluster, because it comes from a backup"
         waits = wait_to_text(Wait(WaitKind.PAUSE, reason, {"task_id": task_id}))
         held = {"paused": True, "at_rest": True, "aborting": False, "hold_until": None, "waiting_for": waits}
         connection.execute(update(task).where(task.c.id == task_id).values(**held, revision=task.c.revision + 1))

@@ -146,7 +146,8 @@ class Encryption:
             lock.acquire(timeout=timeout_s)
         except Timeout:
             raise BusyError(
-                f"someone else is changing the master key {self.path}", remedy="wait until that has ended, then retry"
+                f"another process is changing the master key {self.path}",
+                remedy="wait until that has ended, then retry",
             ) from None
         except OSError as error:
             raise self._unwritable(error.strerror or str(error)) from None

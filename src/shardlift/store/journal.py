@@ -373,7 +373,7 @@ class Journal:
             )
 
     async def disputed(self, task_id: str, key: str) -> bool:
-        """Return whether a note says that someone else changed the key while the task used it."""
+        """Return whether a note says that another client changed the key while the task used it."""
         query = select(setting_change.c.id).where(
             setting_change.c.task_id == task_id, setting_change.c.key == key, setting_change.c.note != ""
         )

@@ -140,7 +140,7 @@ class KeyStore:
                     f"a project has at most {_PROJECT_KEYS_MAX} keys",
                     field="project",
                     value=owner,
-                    remedy="revoke an unused one; `shardlift key list` shows when someone last used each key",
+                    remedy="revoke an unused one; `shardlift key list` shows when each key was last used",
                 )
             await self._insert(connection, project_id, new, name, at, administrator=administrator)
             return str(owner)

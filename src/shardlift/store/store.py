@@ -435,7 +435,7 @@ async def _with_nodes(connection: AsyncConnection, rows: Sequence[Row[Any]]) -> 
     return tuple(cluster_from(row, members[row.id], busy.get(row.id)) for row in rows)
 
 
-_REMOVING = "someone has started to delete it"
+_REMOVING = "its deletion has begun"
 
 
 async def set_access(database: Database, cluster_id: str, access: str) -> None:

@@ -137,7 +137,7 @@ async def _respect_wishes(ctx: StepContext) -> None:
     """Raise AbortedError or SuspendedError if somebody wants it. The node still runs."""
     control = await ctx.control()
     if control.aborting:
-        raise AbortedError("someone aborted the task before the node was stopped")
+        raise AbortedError("an operator aborted the task before the node was stopped")
     if control.paused:
         # Until someone resumes the task, the node takes part as usual. Without an answer, the pause begins later.
         with suppress(EngineError):
@@ -150,7 +150,7 @@ async def _respect_abort(ctx: StepContext) -> None:
     """End the task if somebody wants it. The node is down, and perhaps nobody can start it."""
     if (await ctx.control()).aborting:
         raise StepFailedError(
-            f"someone aborted the task while {named(ctx.node.name)} was not back as {ctx.image.reference}",
+            f"an operator aborted the task while {named(ctx.node.name)} was not back as {ctx.image.reference}",
             remedy=f"start {named(ctx.node.name)} again; then begin a new upgrade",
         )
 

@@ -14,7 +14,7 @@ kill_engine() { # the stop comes first, or Restart= would start the engine again
 
 start() {
     describe
-    test "$load" != masked || fail "someone has masked $unit" "run: systemctl unmask $unit"
+    test "$load" != masked || fail "$unit is masked" "run: systemctl unmask $unit"
     need_complete
     guard_off
     test "$(show NeedDaemonReload)" != yes || systemctl daemon-reload

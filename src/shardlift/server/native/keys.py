@@ -190,7 +190,7 @@ async def list_audit(caller: SignedIn, start: Start = 1, limit: Limit = 100) -> 
     return AuditPage(total=page.total, records=page.items)
 
 
-@router.get("/audit/verification", summary="Whether someone has changed the audit log")
+@router.get("/audit/verification", summary="Whether the audit log is unchanged")
 async def verify_audit(caller: Administrator) -> VerifiedDocument:
     """Only for administrators. Compares all records of all projects with their digests."""
     return VerifiedDocument.model_validate(await caller.service.audit.verify())

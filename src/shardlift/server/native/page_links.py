@@ -23,11 +23,11 @@ class PageLinkBody(BaseModel):
     model_config = ConfigDict(extra="forbid")
 
     person: str = Field(default="", max_length=64, description="Name of the person, for the audit log")
-    shared: bool = Field(default=False, description="Whether many people may use it for a week, and only look")
+    shared: bool = Field(default=False, description="Whether many users may use it for a week, and only look")
 
 
 class PageLink(BaseModel):
-    url: str = Field(description="It signs a person in: once, within ten minutes. A shared link works for a week")
+    url: str = Field(description="It signs a user in: once, within ten minutes. A shared link works for a week")
     only_here: bool = Field(default=False, description="Whether a shared link works only on the server's own machine")
 
 

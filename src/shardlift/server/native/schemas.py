@@ -470,7 +470,7 @@ class CheckAnswer(Document):
         description="The dry run of the plan, also when something blocks; null when there is nothing to do"
     )
     file_changes: list[FileChangeDocument] = Field(
-        default=[], description="What the upgrade would change in people's files; empty without a rehearsal"
+        default=[], description="What the upgrade would change in configuration files; empty without a rehearsal"
     )
     snapshots: LastSnapshotsDocument | None = Field(default=None, description="How old they are; null for a later hop")
     read_first: str | None = Field(
@@ -486,7 +486,7 @@ class PolicyDocument(Document):
         description="Limits by name, `on_breach` and `wait_timeout_s`; null for none"
     )
     windows: list[Text] = Field(description="When Shardlift may begin nodes; none for always")
-    by_hand: bool = Field(description="Whether a person works on the hosts")
+    by_hand: bool = Field(description="Whether an operator works on the hosts")
     host_command: list[str] = Field(description="Program and arguments that work on the hosts; none for no program")
     script: str = Field(default="", description="What each host runs while its node is away; empty for nothing")
     reboot: bool = Field(default=False, description="Whether each host reboots while its node is away")
@@ -520,7 +520,7 @@ class WaitDocument(Document):
         description="ISO 8601, UTC; when it ends by itself, or Shardlift tries again; null if unknown"
     )
     evidence: dict[str, Any] = Field(description="What Shardlift saw, and the names that the actions need")
-    actions: list[str] = Field(description=f"What a person can do to end the wait: {', '.join(WaitAction)}")
+    actions: list[str] = Field(description=f"What an operator can do to end the wait: {', '.join(WaitAction)}")
 
 
 class TaskHead(Document):
@@ -530,7 +530,7 @@ class TaskHead(Document):
     cluster_id: str = Field(description="Cluster that it acts on")
     kind: str = Field(description="UPGRADING or AZ_MIGRATION")
     status: Literal["RUNNING", "SUCCESS", "FAILED", "PARTIAL_FAILED"] = Field(description="Task status")
-    aborting: bool = Field(description="Whether someone has aborted it")
+    aborting: bool = Field(description="Whether an operator has aborted it")
     image_id: str = Field(description="Image to go to")
     strategy: str = Field(description="The strategy")
     created_at: Moment = Field(description="ISO 8601, UTC")

@@ -91,7 +91,7 @@ async def check(found: OfCluster) -> CheckAnswer:
 
 
 @router.post(
-    "/clusters/{cluster}/runbook", summary="An upgrade as commands for a person", openapi_extra=body_of(UpgradeBody)
+    "/clusters/{cluster}/runbook", summary="An upgrade as commands for an operator", openapi_extra=body_of(UpgradeBody)
 )
 async def write_runbook(found: OfCluster) -> RunbookAnswer:
     """The same requests and commands, in the same order, that an upgrade runs. Changes nothing."""
