@@ -15,7 +15,7 @@ UV := $(BIN)/python tools/uv.py pip install --quiet --python $(LOWEST)/bin/pytho
 CORES := $(shell nproc 2>/dev/null || echo 2)
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-unit test-flows test-page pictures test-ssh test-long test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients test-lowest try-new-systems check serve sim bench-moves bench-api bench-check bench-check-url bench-hosts bench-many-hosts bench-large bench-pages bench-emulator bench-workers wheel bundle release-notes lock clean
+.PHONY: help setup demo test test-unit test-flows test-docs test-page docs pictures test-ssh test-long test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients test-lowest try-new-systems check serve sim bench-moves bench-api bench-check bench-check-url bench-hosts bench-many-hosts bench-large bench-pages bench-emulator bench-workers wheel bundle release-notes lock clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1|\2/p' Makefile | while IFS='|' read -r name text; do printf '%-22s %s\n' "$$name" "$$text"; done
@@ -41,19 +41,27 @@ test-unit: $(STAMP) ## the quick tests: rules, plans, formats, the database; no 
 test-flows: $(STAMP) ## whole simulated tasks, commands and servers
 	@$(PYTEST) tests/flows -n auto $(ARGS)
 
+test-docs: $(STAMP) ## run the commands of the manual, page by page
+	@$(PYTEST) tests/manual -n $$(($(CORES) + 1)) --dist worksteal $(ARGS)
+
 test-page: $(STAMP) ## the page in Chromium: each state by clicks, and without barriers
 	@$(PROGRAMS) chromium
 	@$(PYTEST) tests/real/page -n $$(($(CORES) + 1)) --dist worksteal $(ARGS)
 
-pictures: $(STAMP) ## docs/images/page-*.png, of a real upgrade under load
+docs: $(STAMP) ## write the lists of commands, settings, rules, calls and errors from the code into the manual
+	@$(BIN)/python tools/reference.py
+
+pictures: $(STAMP) ## docs/images: the drawing of an upgrade, the terminal, and the page during a real upgrade under load
 	@$(PROGRAMS) chromium
+	@PYTHONPATH=. $(BIN)/python tools/upgrade_drawing.py
+	@$(BIN)/python tools/terminal_picture.py
 	@PYTHONPATH=. $(BIN)/python tools/page_pictures.py $(ARGS)
 
 test-ssh: $(STAMP) ## one real upgrade of three hosts over SSH by apt, with a crash after each sub-step; needs root
 	@echo "== test-ssh: the first run makes three hosts and their packages, which takes minutes"
 	@$(PYTEST) tests/real/hosts -n 0 --timeout 3600 $(ARGS)
 
-test-long: ## all that make test, test-page and test-ssh leave out: hours
+test-long: ## all that make test, test-docs, test-page and test-ssh leave out: hours
 	@$(MAKE) --keep-going test-lowest test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients
 	@$(MAKE) sim SEEDS=2300
 

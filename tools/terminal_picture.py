@@ -1,9 +1,4 @@
-"""Run a command in its own terminal, and draw one moment of it as SVG.
-
-    python tools/terminal_picture.py docs/images/upgrade.svg "2 of 3" shardlift upgrade books --to IMAGE --watch
-
-The picture shows the last update that matches the pattern.
-"""
+"""Draw the terminal for the manual: one moment of `shardlift upgrade --watch` on a simulated cluster."""
 
 from __future__ import annotations
 
@@ -11,12 +6,18 @@ import io
 import os
 import pty
 import re
+import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 from rich.console import Console
 from rich.text import Text
 
+TARGET = Path(__file__).parents[1] / "docs" / "images" / "terminal.svg"
+CREATE = "cluster create books --driver sim --image opensearch:2.19.4 --zones a,b,c --data 20GiB --speed 2"
+UPGRADE = "upgrade books --to opensearch:3.8.0 --watch"
+MOMENT = r"(?=.*2 of 3)(?=.*Node start +RUNNING)"
 COLUMNS = 118
 # A live view moves the cursor up and erases lines before it draws them again.
 REDRAWN = re.compile(r"(?:\r?\x1b\[(?:1A|2K))+")
@@ -25,7 +26,7 @@ WEB_FONT = re.compile(r"@font-face \{.*?\}\n", re.DOTALL)
 
 
 def draw(command: str, output: str, pattern: str) -> str:
-    """Return the SVG. `output` is what the terminal received."""
+    """Return the SVG of the last update that matches the pattern. `output` is what the terminal received."""
     moments = [Text.from_ansi(part.strip()) for part in REDRAWN.split(output.replace("\r\n", "\n"))]
     moment = [one for one in moments if re.search(pattern, one.plain, re.DOTALL)][-1]
     console = Console(record=True, width=COLUMNS, file=io.StringIO(), force_terminal=True, color_system="truecolor")
@@ -34,8 +35,7 @@ def draw(command: str, output: str, pattern: str) -> str:
     return WEB_FONT.sub("", console.export_svg(title="shardlift"))
 
 
-def main() -> int:
-    target, pattern, *command = sys.argv[1:]
+def main() -> None:
     seen = bytearray()
 
     def read(terminal: int) -> bytes:
@@ -43,11 +43,13 @@ def main() -> int:
         seen.extend(data)
         return data
 
-    os.environ |= {"COLUMNS": str(COLUMNS), "LINES": "40", "TERM": "xterm-256color"}
-    pty.spawn(command, read)
-    Path(target).write_text(draw(" ".join(command), seen.decode("utf-8", "replace"), pattern), "utf-8")
-    return 0
+    with tempfile.TemporaryDirectory() as home:
+        os.environ |= {"SHARDLIFT_HOME": home, "COLUMNS": str(COLUMNS), "LINES": "40", "TERM": "xterm-256color"}
+        program = str(Path(sys.executable).with_name("shardlift"))
+        subprocess.run([program, *CREATE.split()], check=True)
+        pty.spawn([program, *UPGRADE.split()], read)
+    TARGET.write_text(draw(f"shardlift {UPGRADE}", seen.decode("utf-8", "replace"), MOMENT), "utf-8")
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -1,4 +1,4 @@
-"""Errors that reach a person. Each says what happened, which value caused it, and what to do next."""
+"""Errors that reach the user. Each says what happened, which value caused it, and what to do next."""
 
 from __future__ import annotations
 
@@ -13,8 +13,9 @@ if TYPE_CHECKING:
 
 
 class ShardliftError(Exception):
-    """Base class of all expected errors.
+    """The work has failed, for a reason that the message names.
 
+    This is the base class of all expected errors.
     `message` says what happened, `field` and `value` name the input that caused it, `remedy` says what to do.
     `exit_code` is the exit code of the command line (0 done, 1 failed, 2 usage, 3 refused, 4 not found, 5 busy).
     """
@@ -62,7 +63,7 @@ def wrong_value(error: WrongValueError, field: str, value: object) -> UsageError
 
 
 class RefusedError(ShardliftError):
-    """The request is valid, but a rule forbids it now. `findings` has at least one blocking finding."""
+    """The request is valid, but a rule or the state of the task forbids it now. `findings` has those of rules."""
 
     code = "refused"
     exit_code = 3
@@ -96,7 +97,10 @@ class FencedError(ShardliftError):
 
 
 class EngineError(ShardliftError):
-    """The cluster's REST API did not answer or refused a call. `status` is the HTTP status, None without an answer."""
+    """The cluster's REST API did not answer or refused a call.
+
+    `status` is the HTTP status, None without an answer.
+    """
 
     code = "engine"
 

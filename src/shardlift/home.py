@@ -2,7 +2,7 @@
 
 Only Shardlift's own user can open the files of a home. When Shardlift runs as root, engines run as other users. They
 must pass through the home to their own folder, their engine and their Java. So for root, the home and the folders on
-that way have mode 0711: others can pass, but cannot list them. docs/decisions/0032 has the reasons.
+that way have mode 0711: others can pass, but cannot list them. docs/decisions/files.md has the reasons.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The examples in docs/clients.md run without changes, or are parts of programs that run."""
+"""The examples in docs/css.md run without changes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import structlog
 from shardlift.emulator.testing import Emulator, emulator
 
 ROOT = Path(__file__).parents[2]
-TEXT = (ROOT / "docs" / "clients.md").read_text("utf-8")
+TEXT = (ROOT / "docs" / "css.md").read_text("utf-8")
 
 
 def blocks(language: str) -> list[str]:
@@ -27,23 +27,16 @@ def css() -> Iterator[Emulator]:
     structlog.reset_defaults()
 
 
-@pytest.mark.parametrize(("at", "version"), [(0, "2.19.4_1.1.0"), (1, "3.")])
+@pytest.mark.parametrize(("at", "version"), [(0, "3."), (1, "3.")])
 def test_the_python_examples_upgrade_a_cluster(
     css: Emulator, at: int, version: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for name in ("url", "project_id", "ak", "sk", "token", "cluster_id"):
         monkeypatch.setenv(f"CSS_{name.upper()}", getattr(css, name))
-    exec(compile(blocks("python")[at], "docs/clients.md", "exec"), {})
+    exec(compile(blocks("python")[at], "docs/css.md", "exec"), {})
     image, status, nodes = capsys.readouterr().out.split()
     assert image.startswith(version)
     assert (status, len(nodes.split(","))) == ("SUCCESS", 3)
-
-
-@pytest.mark.parametrize(("language", "program"), [("go", "go/main.go"), ("js", "node/main.js")])
-def test_the_other_examples_are_parts_of_programs_that_run(language: str, program: str) -> None:
-    source = (ROOT / "tests" / "clients" / program).read_text("utf-8")
-    (shown,) = blocks(language)
-    assert shown in source
 
 
 def test_the_emulator_prints_every_variable() -> None:

@@ -256,7 +256,7 @@ def test_one_node_in_a_zone_is_too_few_for_the_strict_emulator() -> None:
 
 
 def test_the_page_lists_all_calls() -> None:
-    listed = re.findall(r"^\| `(\w+)` \| `(?:GET|POST|PUT|DELETE) ", (DOCS / "clients.md").read_text(), re.MULTILINE)
+    listed = re.findall(r"^\| `(\w+)` \| `(?:GET|POST|PUT|DELETE) ", (DOCS / "css.md").read_text(), re.MULTILINE)
     assert sorted(listed) == list(CALLS)
 
 

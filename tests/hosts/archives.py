@@ -1,6 +1,6 @@
 """Run the cluster `books` as Elasticsearch 8.19, from archives or from packages, with TLS, passwords and roles.
 
-The layout of archives is the one that docs/existing.md asks for: /opt/elasticsearch is a link to the folder of the
+The layout of archives is the one that docs/hosts.md asks for: /opt/elasticsearch is a link to the folder of the
 version. The cluster has a plugin that archives and packages lack.
 """
 

@@ -1,19 +1,23 @@
-"""The documents say what the code does."""
+"""The manual says what the code does."""
 
 from __future__ import annotations
 
 import re
-from functools import cache
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from shardlift.cli.docs import anchor, find, headings, pages
-from shardlift.cli.main import COMMANDS, load
-from shardlift.model import Strategy, SubStep, WaitAction, commands_for
-from shardlift.settings import Settings
+from shardlift.cli.main import COMMANDS
+from shardlift.model import Gates, Strategy, SubStep, WaitAction, commands_for
+from shardlift.planning import blocked_copies, new_indices
+from shardlift.planning.gates import gates_unknown
+from tests.unit.test_tools import load_tool
 
 ROOT = Path(__file__).parents[2]
-DOCUMENTS = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")]
+DOCUMENTS = sorted((*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")))
 
 
 def sections(text: str) -> set[str]:
@@ -28,63 +32,65 @@ def rows(document: str, first: str) -> list[list[str]]:
     return [row for row in cells if re.fullmatch(first, row[0])]
 
 
-@cache
-def leaves() -> dict[str, Any]:
-    """Every command that does something, such as `task show`."""
-    found: dict[str, Any] = {}
-
-    def walk(command, path: str) -> None:
-        if hasattr(command, "commands"):
-            for name, below in command.commands.items():
-                walk(below, f"{path} {name}")
-        else:
-            found[path] = command
-
-    for name in COMMANDS:
-        walk(load(name), name)
-    return found
+@pytest.fixture(scope="module")
+def reference() -> Any:
+    with pytest.MonkeyPatch.context() as patch:
+        return load_tool("reference", patch)
 
 
-def commands() -> dict[str, list[str]]:
+@pytest.fixture(scope="module")
+def commands(reference: Any) -> dict[str, set[str]]:
     """Every command with its options."""
     return {
-        path: [option for parameter in command.params for option in parameter.opts if option[:2] == "--"]
-        for path, command in leaves().items()
+        words: {"--help"} | {name for one in command.params for name in (*one.opts, *one.secondary_opts)}
+        for words, command in reference.leaves().items()
     }
 
 
-def test_every_setting_is_documented_with_its_default_and_meaning():
-    documented = {row[0].strip("`"): row for row in rows("docs/settings.md", "`SHARDLIFT_.*`")}
-    assert documented.keys() == {f"SHARDLIFT_{name.upper()}" for name in Settings.model_fields}
-    for name, field in Settings.model_fields.items():
-        _, default, meaning = documented[f"SHARDLIFT_{name.upper()}"]
-        assert field.description is not None
-        assert meaning.replace("`", "") == field.description.replace("`", "")
-        if field.default_factory is None and field.default != "":
-            assert default == f"`{field.default}`".replace(".0`", "`") or float(default.strip("`")) == field.default
+def code_of(text: str) -> Iterator[str]:
+    """Yield each line of the shell blocks, and each piece of code in the prose."""
+    for block in re.findall(r"^```sh\n(.*?)^```", text, re.DOTALL | re.MULTILINE):
+        yield from (line.partition("#")[0] for line in block.splitlines())
+    prose = re.sub(r"^```.*?^```", "", text, flags=re.DOTALL | re.MULTILINE)
+    yield from (" ".join(piece.split()) for piece in re.findall(r"`([^`]+)`", prose))
 
 
-def test_every_command_is_documented_with_its_options():
-    documented = {}
-    for row in rows("docs/commands.md", r"`shardlift .*`"):
-        words = row[0].strip("`").removeprefix("shardlift ").split()
-        name = " ".join(word for word in words if re.fullmatch("[a-z]+", word))
-        documented[name] = set(re.findall(r"--[a-z-]+", row[0]))
-    actual = {name: set(options) for name, options in commands().items()}
-    assert documented.keys() == actual.keys()
-    for name, options in actual.items():
-        assert documented[name] == options - {"--json", "--help"}, name
+def test_the_generated_lists_are_current(reference: Any):
+    texts = {path.name: path.read_text("utf-8") for path in DOCUMENTS if path.parent.name == "docs"}
+    assert set(re.findall(r"<!-- generated: (\S+) -->", "".join(texts.values()))) == reference.LISTS.keys()
+    assert [name for name, text in texts.items() if reference.current(text) != text] == [], "run `make docs`"
 
 
-def test_every_command_has_json_and_a_line_of_help():
-    assert [name for name, options in commands().items() if "--json" not in options] == []
-    assert [name for name, command in leaves().items() if not command.get_short_help_str()] == []
+def test_rules_outside_the_lists_are_documented():
+    assert {blocked_copies.RULE, new_indices.RULE} <= sections((ROOT / "docs/rules.md").read_text("utf-8"))
+    gates = Gates(search_latency_ms=1, write_latency_ms=1, rejections=1, heap_percent=1, disk_percent=1)
+    documented = {row[1].strip("`") for row in rows("docs/control.md", "`[a-z_]+`")}
+    assert documented == {finding.rule for finding in gates_unknown(gates, "?")}
+
+
+@pytest.mark.parametrize("path", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
+def test_a_page_names_only_commands_options_and_targets_that_exist(path: Path, commands: dict[str, set[str]]):
+    targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text("utf-8"), re.MULTILINE))
+    groups = "|".join(COMMANDS)
+    for code in code_of(path.read_text("utf-8")):
+        assert set(re.findall(r"^make ([a-z-]+)\b(?!NAME)", code)) <= targets, code
+        found = re.search(rf"(?:(?:^|sudo |bin/|&& )shardlift (?:--url \S+ )?|^(?=(?:{groups}) ))([a-z][^&|]*)", code)
+        words = found[1].split() if found else []
+        if len(words) > 1 or not set(words) <= COMMANDS.keys():  # prose may name a whole group
+            name = next((" ".join(words[:count]) for count in (1, 2) if " ".join(words[:count]) in commands), None)
+            assert name is not None, code
+            assert {word for word in words if word.startswith("--")} <= commands[name], code
+
+
+def test_every_command_has_json_and_a_line_of_help(reference: Any, commands: dict[str, set[str]]):
+    assert [name for name, options in commands.items() if "--json" not in options] == []
+    assert [name for name, command in reference.leaves().items() if not command.get_short_help_str()] == []
 
 
 def test_every_strategy_and_sub_step_is_documented():
     steps = [(int(row[0]), row[1]) for row in rows("docs/how-it-works.md", r"\d+")]
     assert steps == [(step, step.title) for step in SubStep]
-    assert {row[0].strip("`") for row in rows("docs/strategies.md", "`.*`")} == set(Strategy)
+    assert {row[0].strip("`") for row in rows("docs/strategies.md", "`.*`") if row[2:]} == {"--strategy", *Strategy}
 
 
 def test_links_lead_somewhere():
@@ -109,7 +115,7 @@ def test_links_lead_to_sections_that_exist():
 
 
 def test_the_source_names_pages_that_exist():
-    """Messages name them as `shardlift docs PAGE`, because most people have no checkout."""
+    """Messages name them as `shardlift docs PAGE`, because most users have no checkout."""
     known, found = pages(), set()
     for path in (ROOT / "src").rglob("*.*"):
         if path.suffix in {".py", ".html", ".sh", ".toml"}:
@@ -118,31 +124,12 @@ def test_the_source_names_pages_that_exist():
     for page in found - {"PAGE"}:
         find(known, page)
     for path in (ROOT / "src").rglob("*.py"):
-        for name in re.findall(r"\bdocs/([a-z_/-]+\.md|decisions/\d+)", path.read_text("utf-8")):
-            assert list((ROOT / "docs").glob(f"{name}*")), (path, name)
+        for name in re.findall(r"\bdocs/([a-z_/-]+\.md)", path.read_text("utf-8")):
+            assert (ROOT / "docs" / name).exists(), (path, name)
 
 
-def test_commands_shown_in_the_readme_exist():
-    text = (ROOT / "README.md").read_text("utf-8")
-    shown = re.findall(r"\bshardlift ((?:[a-z]+ ?){1,2})", "\n".join(re.findall(r"```sh\n(.*?)```", text, re.DOTALL)))
-    known = commands()
-    assert shown
-    for words in shown:
-        assert any(" ".join(words.split()[:count]) in known for count in (1, 2)), words
-    targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text("utf-8"), re.MULTILINE))
-    assert set(re.findall(r"(?:^|`)make ([a-z-]+)", text, re.MULTILINE)) <= targets
-
-
-def test_commands_for_a_wait_exist():
-    known = commands()
+def test_commands_for_a_wait_exist(commands: dict[str, set[str]]):
     for command in commands_for(WaitAction, {"task_id": "T", "cluster": "C", "image": "I"}):
         words = command.removeprefix("shardlift ").split()
-        name = next(" ".join(words[:count]) for count in (1, 2) if " ".join(words[:count]) in known)
-        assert {word for word in words if word.startswith("--")} <= set(known[name]), command
-
-
-def test_code_in_the_readme_is_python():
-    blocks = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text("utf-8"), re.DOTALL)
-    assert blocks, "the README shows how an SDK is used"
-    for block in blocks:
-        compile(block, "README.md", "exec")
+        name = next(" ".join(words[:count]) for count in (1, 2) if " ".join(words[:count]) in commands)
+        assert {word for word in words if word.startswith("--")} <= commands[name], command

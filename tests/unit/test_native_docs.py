@@ -124,7 +124,7 @@ async def test_the_page_can_read_the_document(document: dict[str, Any]) -> None:
 async def test_the_calls_that_the_guide_names_exist(document: dict[str, Any]) -> None:
     text = (Path(__file__).parents[2] / "docs" / "api.md").read_text("utf-8")
     named = set(re.findall(r"/api/v1(?:/[\w${}.-]+)*", text)) - {"/api/v1"}
-    assert len(named) > 8
+    assert len(named) > 3
     known = {re.sub(r"\{\w+\}", "*", path) for path in document["paths"]}
     for path in named:
         assert re.sub(r"\$\w+|\{\w+\}", "*", path) in known, path

@@ -23,7 +23,7 @@ from tests.unit.test_tools import load_tool
 FILES = sorted((Path(__file__).parents[1] / "data" / "offers").glob("*.json"))
 Offer = Mapping[str, Any]
 
-# What differs on purpose, and why. docs/decisions/0055 has the rule.
+# What differs on purpose, and why. docs/decisions/compatibility.md has the rule.
 DIFFERENT = {
     "setting boot_timeout_s is 900 by default, not 300": "a node with much data must not fail while it recovers",
     "setting node_user is '' by default, not 'nobody'": "no cluster can read the data of another one",

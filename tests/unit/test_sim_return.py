@@ -14,7 +14,7 @@ from tests.worlds import make_cluster
 VIRTUAL_TIME = True
 _ALLOCATION = "cluster.routing.allocation"
 # Measured with three nodes, in place from OpenSearch 2.19.4 to 3.4.0, on two idle cores: copies per node, concurrent
-# recoveries, and the mean seconds of the sub-step "Cluster rejoin" (docs/decisions/0028).
+# recoveries, and the mean seconds of the sub-step "Cluster rejoin" (docs/benchmarks.md).
 _SEEN = [
     (15, 8, 2.4),
     (15, 64, 1.9),

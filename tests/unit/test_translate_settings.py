@@ -1,4 +1,4 @@
-"""Configuration files of people: an upgrade changes only what the target refuses. Traps are those of operators.md."""
+"""Configuration files of people: an upgrade changes only what the target refuses."""
 
 from __future__ import annotations
 

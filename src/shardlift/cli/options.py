@@ -31,7 +31,7 @@ ByHand = Annotated[
 ]
 HostCommand = Annotated[
     str | None,
-    typer.Option(help="Program that works on the hosts of an adopted cluster; see `shardlift docs existing`."),
+    typer.Option(help="Program that works on the hosts of an adopted cluster; see `shardlift docs hosts`."),
 ]
 
 

@@ -1,7 +1,7 @@
 """Which version may follow which, and which old indices a version can open.
 
 Sources: the Elastic and OpenSearch upgrade guides and the join checks of both engines (JoinTaskExecutor), gathered in
-docs/rules/version_hop_allowed.md and index_compatible.md.
+docs/paths.md.
 """
 
 from __future__ import annotations

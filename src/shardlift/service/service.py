@@ -399,7 +399,7 @@ class Service:
                 f"batch_size is {intent.batch_size}, but no two nodes can stop together: {why_alone(rule_input)}",
                 field="batch_size",
                 value=intent.batch_size,
-                remedy="leave it out; `shardlift docs batches` says when nodes form a batch",
+                remedy="leave it out; `shardlift docs strategies#batches` says when nodes form a batch",
             )
         plan = replace(plan, balancing_max_s=self.settings.rejoin_timeout_s)
         return self._new_task(cluster, intent, plan)

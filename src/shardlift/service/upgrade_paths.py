@@ -97,7 +97,7 @@ class UpgradePaths:
             through = f" through {', '.join(via)}" if via else ""
             raise RefusedError(
                 f"no upgrade path leads from {cluster.engine} {cluster.version} to {target.reference}{through}",
-                remedy="`shardlift docs rules/version_hop_allowed` has the hops that engines allow;"
+                remedy="`shardlift docs paths#allowed-hops` has the hops that engines allow;"
                 " `shardlift image add` brings a release that the catalogue lacks",
             )
         return found

@@ -1,7 +1,7 @@
 """The clock of a simulated cluster: it runs faster than real time, but waits for Shardlift's work.
 
 A time limit must not expire because the machine was busy. So while Shardlift works on a cluster, the cluster's time
-passes only during sleeps. It stops while a process waits for the CPU or the database (docs/decisions/0035).
+passes only during sleeps. It stops while a process waits for the CPU or the database (docs/simulator.md).
 """
 
 from __future__ import annotations

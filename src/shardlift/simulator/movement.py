@@ -3,7 +3,7 @@
 A peer recovery reads from the primary. Source and target each send or receive `indices.recovery.max_bytes_per_sec`, and
 their recoveries share it. If the target already has data of the copy, it receives only the missing operations.
 
-Two more delays were measured on three real nodes with up to 205 copies each (docs/decisions/0028). Source and target
+Two more delays were measured on three real nodes with up to 205 copies each (docs/benchmarks.md). Source and target
 first have to receive the cluster state, which takes equally long for one copy or many. Then each copy needs some work,
 one after the other.
 """

@@ -2,7 +2,7 @@
 
 The digest of a record also covers the digest of the record before it of the same project and kind. Shardlift removes
 only the oldest records of a project and kind, so those that remain still follow each other. The same check works for
-the database and for exported files. docs/decisions/0051 has the reasons.
+the database and for exported files. docs/decisions/audit.md has the reasons.
 """
 
 from __future__ import annotations

@@ -70,7 +70,7 @@ class Encryption:
                     field="SHARDLIFT_MASTER_KEY_FILE",
                     value=str(self.path),
                     remedy="restore the file from your copy, or set SHARDLIFT_MASTER_KEY_FILE to it; if it is lost, "
-                    "see `shardlift docs security#a-lost-master-key`",
+                    "see `shardlift docs production#a-lost-master-key`",
                 )
             if not self.path.parent.is_dir():
                 raise self._unwritable("its folder does not exist")
@@ -211,7 +211,7 @@ class Encryption:
             f"Shardlift cannot use the master key {self.path}: {why}",
             field="SHARDLIFT_MASTER_KEY_FILE",
             value=str(self.path),
-            remedy="restore the file from your copy; `shardlift docs security#a-lost-master-key` has more",
+            remedy="restore the file from your copy; `shardlift docs production#a-lost-master-key` has more",
         )
 
 

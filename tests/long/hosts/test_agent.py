@@ -390,7 +390,7 @@ async def test_a_full_disk_is_named_before_anything_is_installed(agent, host):
 
 async def test_a_masked_and_a_missing_unit_are_named(agent, host):
     host.run("h1", "sudo systemctl mask -q --runtime opensearch")
-    with pytest.raises(DriverError, match="opensearch.* is masked"):
+    with pytest.raises(DriverError, match=r"opensearch.* is masked"):
         await agent.start(UNIT)
     host.run("h1", "sudo systemctl unmask -q --runtime opensearch")
     with pytest.raises(DriverError, match="has no unit elasticsearch"):

@@ -21,7 +21,8 @@ _ACTIVE = "index.write.wait_for_active_shards"
 def nodes_present(rule_input: RuleInput) -> Iterator[Finding]:
     """Every node is in the cluster, or the task repairs it first.
 
-    If the task does not touch a missing node, nothing brings it back. And no healthy node stops while another is away.
+    A missing node only warns if it is part of the task, because an upgrade often repairs a node that cannot join. No
+    healthy node stops while another one is missing.
     """
     repaired = {node.name for node in (rule_input.out if rule_input.repairing else rule_input.repairs)}
     for node in rule_input.out:
@@ -39,7 +40,11 @@ def nodes_present(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def members_known(rule_input: RuleInput) -> Iterator[Finding]:
-    """Shardlift knows every node in the cluster. It does not upgrade an unknown one, which stays old among the new."""
+    """Warns about a node that Shardlift does not know, and therefore will not upgrade.
+
+    The cluster may refuse that node at its next restart. Adopt the cluster again, stop the node, or upgrade it yourself
+    before the master-eligible nodes.
+    """
     known = {node.name for node in rule_input.cluster.nodes} | rule_input.spares
     for member in rule_input.seen.nodes:
         if member.name not in known:
@@ -52,7 +57,11 @@ def members_known(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def canary_name_clear(rule_input: RuleInput) -> Iterator[Finding]:
-    """The engine can keep shards away from the canary by its name, which it reads as a list of patterns."""
+    """No node that waits for the upgrade has a comma or a star in its name.
+
+    Shardlift excludes the canary by name, because its id may change, and the engine reads that setting as a list of
+    patterns. Rename the node, or use `--no-canary`.
+    """
     for node in rule_input.to_stop if rule_input.canary else ():
         if "," in node.name or "*" in node.name:
             yield blocks(
@@ -64,7 +73,10 @@ def canary_name_clear(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def not_leaving(rule_input: RuleInput) -> Iterator[Finding]:
-    """No other operation is shutting the node down or evacuating it."""
+    """No other operation is shutting a node down (`_nodes/shutdown`) or evacuating it.
+
+    Two operations on one node would wait for each other, or one would start what the other has stopped.
+    """
     for node in rule_input.to_stop:
         if node.name in rule_input.seen.leaving:
             yield blocks(
@@ -87,7 +99,11 @@ def not_leaving(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def data_nodes_minimum(rule_input: RuleInput) -> Iterator[Finding]:
-    """At least three data nodes, so that copies have a place while one is empty. Two if nodes keep their copies."""
+    """The cluster has enough data nodes: three for `drain`, two for `in_place` and `auto`, one for `surge`.
+
+    While one of three nodes is empty, two copies of a shard still have a node each. A cluster of one node needs
+    downtime: take a snapshot, stop the engine, install the release, and start it on the same data.
+    """
     if rule_input.strategy is Strategy.SURGE:
         return  # the spare node joins first; copies_fit and the dry run check where the copies go
     names = sorted(expected_data(rule_input))
@@ -111,9 +127,12 @@ def data_nodes_minimum(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def master_quorum(rule_input: RuleInput) -> Iterator[Finding]:
-    """The cluster has an elected master, and the nodes that stay can elect one.
+    """The cluster has a master, and the nodes that stay can elect one.
 
-    All node groups count together. Nodes without a vote may stop whatever the others are.
+    That needs three master-eligible nodes, a majority of the voting configuration (on Elasticsearch 6.8,
+    `discovery.zen.minimum_master_nodes`), and one remaining node that is not `voting_only`. With two, one node has the
+    only vote, and its stop halts the cluster; `surge` adds the third. The rule warns if dedicated masters of
+    Elasticsearch 6.8 change zones without a temporary master.
     """
     if rule_input.seen.elected is None:
         yield blocks(
@@ -169,10 +188,11 @@ def _election_problem(rule_input: RuleInput, masters: frozenset[str]) -> str | N
 
 
 def last_started_copy(rule_input: RuleInput) -> Iterator[Finding]:
-    """No shard loses its last started copy (invariant 1).
+    """Each shard on a stopping node has a started copy on a node that stays.
 
-    If copies stay on the nodes, this must hold for the whole plan. With `drain`, it must hold when the node stops, for
-    the copies that are left. A plan may count on a replica that waits for a missing node: the task repairs that first.
+    An initializing copy does not count. With `in_place`, this must hold for the whole plan, where a replica counts if
+    it waits for a node under repair. With every strategy, it must hold again before each stop. Add a replica, or use
+    `auto` or `drain`.
     """
     if not rule_input.keeps_copies and rule_input.node is None:
         return
@@ -189,7 +209,11 @@ def last_started_copy(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def writes_go_on(rule_input: RuleInput) -> Iterator[Finding]:
-    """No index makes clients wait for more copies than it has while a node is away."""
+    """Warns if `index.write.wait_for_active_shards` needs the copies of a node that stops.
+
+    Writes to that index would wait for the node, and fail after a minute. Remove the setting during the upgrade, or use
+    `drain`.
+    """
     if not rule_input.keeps_copies:
         return
     waiting = []

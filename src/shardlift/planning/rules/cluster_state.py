@@ -22,10 +22,12 @@ _BACKUP_AGE_MAX = timedelta(days=2)
 
 
 def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
-    """The cluster is green, or yellow with an explanation for every unassigned replica. No copy is initializing.
+    """The cluster is green, or yellow with an explanation for every unassigned replica.
 
-    Mixed node versions explain a replica: waiting for green would never end. So does a missing node that the task
-    repairs first: its replicas wait for it. While Shardlift repairs a node, copies may move. Red never passes.
+    Two explanations count: no node of a fitting version can hold the replica, or it waits for a node that the task
+    repairs. To wait for green could take forever with mixed versions, and to accept any yellow could stop a last copy.
+    No copy may be initializing, nor relocating before a task, unless the node itself is under repair. Red always
+    blocks: the missing primary may be on the disk that a drained node loses.
     """
     health = rule_input.seen.health
     if health.status is Health.RED:
@@ -65,7 +67,10 @@ def _unexplained(rule_input: RuleInput) -> list[ShardCopy]:
 
 
 def cluster_state_at_rest(rule_input: RuleInput) -> Iterator[Finding]:
-    """The elected master has no backlog, and knows which copies are on which disk."""
+    """The master has at most 10 pending tasks, and no unanswered shard fetch.
+
+    With a backlog, the routing table may be out of date. A running task waits for its end.
+    """
     health = rule_input.seen.health
     if health.pending_tasks > _PENDING_TASKS_MAX or health.in_flight_fetch:
         yield blocks(
@@ -77,7 +82,11 @@ def cluster_state_at_rest(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def no_running_snapshot(rule_input: RuleInput) -> Iterator[Finding]:
-    """No snapshot runs. It would keep primaries from moving, and fail if a node stops."""
+    """No snapshot runs.
+
+    A primary cannot move during its snapshot, and a snapshot fails if a node stops. A running task waits up to
+    `SHARDLIFT_SAFETY_TIMEOUT_S`. Consider pausing snapshot policies during the upgrade.
+    """
     running = rule_input.seen.running_snapshots
     if running or running is None:
         unknown = running is None
@@ -89,7 +98,10 @@ def no_running_snapshot(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def no_running_work(rule_input: RuleInput) -> Iterator[Finding]:
-    """No long operation runs that a restart would interrupt: reindex, update by query, force merge, shrink."""
+    """No reindex, update or delete by query, force merge, shrink, split or clone runs.
+
+    It would end half done when its node stops. A running task waits up to `SHARDLIFT_SAFETY_TIMEOUT_S`.
+    """
     work = rule_input.seen.running_work
     if work is None:
         yield blocks(
@@ -106,7 +118,11 @@ def no_running_work(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
-    """On request (`indices_backup_check`): every index is in a successful snapshot, complete and recent if possible."""
+    """With `--backup-check`: every index is in a successful snapshot, including closed and system indices.
+
+    The rule reads the ten newest snapshots of each repository. It warns if the newest snapshot of an index is older
+    than two days or lacks shards.
+    """
     if not rule_input.backup_check:
         return
     name = rule_input.cluster.name if rule_input.cluster.id else None  # the engine's own name is none of ours
@@ -141,7 +157,11 @@ def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def load_low(rule_input: RuleInput) -> Iterator[Finding]:
-    """On request (`cluster_load_check`): queues, CPU and load of each node are below the limits of the CSS guide."""
+    """With `--load-check`: each node is below the load limits of CSS.
+
+    These are 1000 queued searches, 200 queued writes, 90 % CPU, and a load of 0.8 per processor. While a node is away,
+    the others do its work.
+    """
     if not rule_input.load_check:
         return
     for node in rule_input.seen.nodes:

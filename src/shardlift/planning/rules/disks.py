@@ -45,7 +45,8 @@ class _Pool:
 def empty_disk_room(rule_input: RuleInput) -> Iterator[Finding]:
     """A node that returns with an empty disk has room there for its copies.
 
-    If Shardlift has not evacuated it, its old data stay beside them until all shards have their copies again.
+    With `--no-migrate-data`, its old data stay beside them until all shards are complete, so both must fit. The rule
+    does not apply if the size of the disk is unknown.
     """
     if not (rule_input.unsaved or rule_input.new_hosts):
         return
@@ -67,11 +68,10 @@ def empty_disk_room(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def disk_room(rule_input: RuleInput) -> Iterator[Finding]:
-    """The other nodes have room for the data of an evacuated node: they stay below 80 % of their capacity.
+    """The other nodes of the tier stay below 80 % with the data of an evacuated node.
 
-    The rule counts per tier, since data stays in its tier, and per zone if awareness forces zones. The largest shard
-    must also fit on one node. In place nothing moves, so the rule only warns. With `surge` the data goes to an empty
-    disk.
+    Its largest shard must fit on one of them, and with forced zones only its zone counts. CSS has the same limit; from
+    85 % on, the evacuation would stop. Only `drain` blocks. `in_place` and `auto` warn, and `surge` is exempt.
     """
     if rule_input.strategy is Strategy.SURGE:
         return
@@ -141,9 +141,10 @@ def _size(seen: Observation, copy: ShardCopy) -> int | None:
 
 
 def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
-    """No data node is above the low watermark. Such a node takes no replica, not even one that returns to it.
+    """No data node is above the low watermark.
 
-    After an evacuation the other nodes may be that full for a while. So before a node stops, only its own disk counts.
+    Such a node takes no replicas, not even those that it had before its restart. After an evacuation the other nodes
+    may be that full for a while. So before a stop they only warn, and the node itself blocks only if it keeps its data.
     """
     settings = rule_input.seen.settings
     if not thresholds_enabled(settings):

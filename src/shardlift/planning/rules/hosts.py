@@ -34,7 +34,10 @@ _REHEARSED = {  # how to report the answer, the reason, and the remedy
 
 
 def target_differs(rule_input: RuleInput) -> Iterator[Finding]:
-    """At least one node does not run the image yet."""
+    """At least one node does not run the target image.
+
+    Otherwise an empty task would look like a successful upgrade.
+    """
     if not rule_input.to_stop:
         yield blocks(
             reason="all nodes already run the target image",
@@ -44,7 +47,11 @@ def target_differs(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
-    """A rolling upgrade to the target is possible from every version that runs now."""
+    """One rolling upgrade leads from each running version to the target.
+
+    The master would refuse the node only after its old engine has stopped. `shardlift docs paths#allowed-hops` lists
+    the hops, and what to do if there is none.
+    """
     seen = {(node.engine, node.version) for node in rule_input.seen.nodes}
     for engine, version in sorted(seen):
         reason = hop_allowed(engine, version, rule_input.image.engine, rule_input.image.version)
@@ -92,7 +99,12 @@ def _third_version(rule_input: RuleInput, running: set[Version]) -> Iterator[Fin
 
 
 def index_compatible(rule_input: RuleInput) -> Iterator[Finding]:
-    """The target can open every index, also closed ones. Otherwise its nodes cannot even join."""
+    """The target can open every index, including closed, hidden and system indices.
+
+    With one index that is too old, no new node can join. An unreadable `index.version.created` blocks too. The rule
+    repeats because a restored snapshot can bring an old index back. `shardlift docs paths#old-indices` has the
+    remedies.
+    """
     for index in rule_input.seen.indices:
         reason = cannot_open(rule_input.image, index)
         if reason is not None:
@@ -117,7 +129,11 @@ def _rebuild(rule_input: RuleInput, index: IndexSeen) -> str:
 
 
 def java_available(rule_input: RuleInput) -> Iterator[Finding]:
-    """The host has a JVM that the image supports."""
+    """The host has a Java that the target runs on, with the modules that it needs.
+
+    Shardlift searches `SHARDLIFT_JAVA_HOMES`, `JAVA_HOME` and `/usr/lib/jvm`, then uses its own. Restart the server
+    after you change these variables.
+    """
     if rule_input.java_problem is not None:
         yield blocks(
             rule_input.image.reference,
@@ -128,7 +144,10 @@ def java_available(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def plugins_available(rule_input: RuleInput) -> Iterator[Finding]:
-    """The target image has every plugin in use. Without one, a node may fail to start or to read its indices."""
+    """The target image has every plugin that the nodes use.
+
+    A plugin must match its engine's version exactly. Without it, a node cannot open the indices that need it.
+    """
     if rule_input.image_plugins is None:
         return
     offered = {plugin.name for plugin in rule_input.image_plugins}
@@ -146,7 +165,13 @@ def plugins_available(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
-    """Each host can get the target and its plugins, and nothing there would disturb the upgrade."""
+    """Over SSH: each host can get the target and its plugins, and nothing there disturbs the upgrade.
+
+    It blocks for a missing package or plugin, several nodes in one folder, an unusable archive layout, and an expired
+    certificate. It warns if the engine would not start after a reboot; if a timer, cron, Puppet or Chef manages the
+    engine; if the present version is no longer available for a rollback; if a certificate expires within 14 days; if
+    the clock is off by more than a minute; and if one of several package sources is broken.
+    """
     nodes = {node.name for node in rule_input.to_stop}
     yield from _engines_apart(rule_input)
     for name, host in rule_input.hosts.items():
@@ -157,7 +182,11 @@ def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def target_starts(rule_input: RuleInput) -> Iterator[Finding]:
-    """A copy of each node has started with the target on its host."""
+    """Over SSH: a copy of each node has started with the target on its host.
+
+    It warns if a host cannot rehearse, and about each line of your configuration that Shardlift will change. If the
+    present version fails too, the node would not survive a reboot. See `shardlift docs hosts#the-rehearsal`.
+    """
     waiting = {node.name for node in rule_input.to_stop}
     nodes: defaultdict[tuple[str, str], list[str]] = defaultdict(list)  # those with the same answer, by the answer
     for name, host in rule_input.hosts.items():

@@ -55,7 +55,10 @@ def foreign_excludes(rule_input: RuleInput) -> Iterator[ForeignExclude]:
 
 
 def no_leftover_excludes(rule_input: RuleInput) -> Iterator[Finding]:
-    """No allocation exclusion matches a node. The plan could not move shard copies to that node."""
+    """No allocation exclusion of another client matches a node.
+
+    Two evacuations at once can leave copies without a place. Shardlift never removes the exclusions of others.
+    """
     for exclude in foreign_excludes(rule_input):
         yield blocks(
             reason="another operation has excluded nodes from shard allocation",
@@ -65,7 +68,10 @@ def no_leftover_excludes(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def voting_exclusions_clean(rule_input: RuleInput) -> Iterator[Finding]:
-    """No voting exclusion is left over. With one, fewer nodes vote than it seems."""
+    """Only Shardlift's own voting exclusions are in force.
+
+    An exclusion lowers the number of votes, so the next stop could leave the cluster without a master.
+    """
     voting = rule_input.seen.voting
     if voting is not None and voting.excluded_names - rule_input.own_tokens:
         yield blocks(
@@ -76,7 +82,11 @@ def voting_exclusions_clean(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def bootstrap_over(rule_input: RuleInput) -> Iterator[Finding]:
-    """No configuration file still has the list of masters for the first start of a new cluster."""
+    """Warns if a node of an adopted cluster still has `cluster.initial_master_nodes` or its OpenSearch equivalent.
+
+    If that node ever starts with an empty data folder, it can form a cluster of its own. To remove the line needs no
+    restart.
+    """
     ready = rule_input.seen.readiness
     if ready is None or not rule_input.operated:
         return  # Shardlift removes the line from its own nodes
@@ -91,7 +101,11 @@ def bootstrap_over(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def allocation_enabled(rule_input: RuleInput) -> Iterator[Finding]:
-    """Shard allocation is on. Otherwise copies neither leave an evacuated node nor return to a restarted one."""
+    """Shard allocation is enabled for the cluster and for each index.
+
+    Otherwise copies neither leave an evacuated node nor return to a restarted one. Manual restarts often leave this
+    setting behind.
+    """
     settings = rule_input.seen.settings
     value = settings.effective(_ENABLE)
     if value is not None and value.lower() != "all":
@@ -117,7 +131,10 @@ def allocation_enabled(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def cluster_writable(rule_input: RuleInput) -> Iterator[Finding]:
-    """No block on the cluster refuses changes of settings, and no move to a remote store refuses newer nodes."""
+    """The cluster has no read-only block, and is not moving to a remote store.
+
+    With a block, the engine refuses changes of settings. During the move, it accepts no node of a newer version.
+    """
     settings = rule_input.seen.settings
     for key in _BLOCKS:
         if settings.effective(key) == "true":
@@ -136,10 +153,10 @@ def cluster_writable(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def no_archived_settings(rule_input: RuleInput) -> Iterator[Finding]:
-    """No setting is archived. With one, the engine refuses every change of settings, also during the upgrade.
+    """No cluster setting begins with `archived.`.
 
-    A new major version archives unknown settings as soon as one of its nodes is master. The rule warns if it knows that
-    this will happen.
+    With one, the engine refuses every change of settings, including Shardlift's. The first master of a new major
+    version archives unknown settings, so the rule warns about those in advance. Note the values before you remove them.
     """
     settings = rule_input.seen.settings
     archived = settings.archived

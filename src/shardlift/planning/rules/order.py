@@ -51,9 +51,10 @@ def _mates(rule_input: RuleInput) -> Iterator[Node]:
 
 
 def unavailable_budget(rule_input: RuleInput) -> Iterator[Finding]:
-    """No healthy node stops if more nodes than allowed would be away. A missing node may always be repaired.
+    """No more nodes are away at once than the plan allows: one, or its largest batch.
 
-    A plan may not begin while more nodes than allowed are away.
+    A task does not begin with more than one missing node, because then something else is wrong. To repair a missing
+    node is always allowed.
     """
     out = [node.name for node in rule_input.out]
     if not rule_input.batches and rule_input.node is None and len(out) > rule_input.budget:
@@ -75,9 +76,10 @@ def _too_many(rule_input: RuleInput, whom: str, evidence: str) -> Finding:
 
 
 def tier_order(rule_input: RuleInput) -> Iterator[Finding]:
-    """Colder tiers come first: among master-eligible nodes, and among all others.
+    """Colder tiers go first: frozen, cold, warm, hot, other data, no data.
 
-    This does not apply to nodes that are repaired, which come first, nor to the elected master, which comes last.
+    Policies move data to colder nodes, and a copy cannot go to an older node. The order applies first to nodes that are
+    not master-eligible, then to the others. Nodes under repair go first, and the master last.
     """
     seen = rule_input.seen
     placed = {
@@ -101,9 +103,11 @@ def tier_order(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def one_master_at_a_time(rule_input: RuleInput) -> Iterator[Finding]:
-    """A batch has one master-eligible node, or more if the others can do without them.
+    """A master-eligible node stops only while all others are in the cluster, and a batch has one of them.
 
-    A healthy one stops only while all others are in the cluster.
+    It may have more if a majority of the votes stays (two of 5 or 6, three of 7 or 8), three electable nodes stay, the
+    voting configuration shrinks automatically, no node runs Elasticsearch 6, and `cluster.max_voting_config_exclusions`
+    allows as many.
     """
     masters = expected_masters(rule_input)
     most = masters_at_once(rule_input, masters)
@@ -122,7 +126,10 @@ def one_master_at_a_time(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def last_old_master(rule_input: RuleInput) -> Iterator[Finding]:
-    """The last old master-eligible node comes after all other old nodes. A newer master may refuse an older node."""
+    """The last old master-eligible node waits for all other old nodes.
+
+    Once only newer nodes can be elected, the cluster may refuse an old node that restarts.
+    """
     members = rule_input.seen.members
     target = rule_input.image.engine is EngineKind.OPENSEARCH, rule_input.image.version
     old = {
@@ -144,9 +151,9 @@ def last_old_master(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def no_shared_shards(rule_input: RuleInput) -> Iterator[Finding]:
-    """No two nodes of one batch hold copies of the same shard.
+    """No two nodes of a batch hold copies of the same shard.
 
-    If a shard has a copy on every data node, any two nodes share it. It must keep a started copy outside the batch.
+    A shard with a copy on every data node needs a started copy outside the batch instead.
     """
     everywhere = {index.name for index in rule_input.seen.indices if index.expands_to_all}
     for batch in _walk(rule_input):
@@ -167,7 +174,10 @@ def no_shared_shards(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def tier_stays(rule_input: RuleInput) -> Iterator[Finding]:
-    """No batch has all nodes of a tier. If a tier has only one node, the rule warns."""
+    """No batch has all nodes of a data tier.
+
+    A tier of one node warns: its data is away during the restart, or must go elsewhere.
+    """
     members = rule_input.seen.members
     held: dict[str, set[str]] = {}
     for member in rule_input.seen.nodes:

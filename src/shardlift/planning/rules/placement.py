@@ -20,7 +20,10 @@ _WARM = Version(3, 0, 0)
 
 
 def copies_fit(rule_input: RuleInput) -> Iterator[Finding]:
-    """While a node is evacuated, every copy of a shard still needs a node of its own. A spare node counts."""
+    """With `drain`, all copies of a shard fit on the other nodes: replicas + 1 <= data nodes - 1.
+
+    Two copies cannot share a node. A spare node counts. For `auto_expand_replicas`, only the lower bound counts.
+    """
     if not rule_input.strategy.empties:
         return
     room = len(expected_data(rule_input) - rule_input.spares) - (rule_input.strategy is not Strategy.SURGE)
@@ -45,10 +48,10 @@ def replicas_needed(index: IndexSeen) -> int:
 
 
 def zones_present(rule_input: RuleInput) -> Iterator[Finding]:
-    """Each forced awareness value has a data node. Otherwise the copies reserved for it stay unassigned.
+    """Each forced awareness value has a data node, or is about to get one.
 
-    A zone counts if a data node is about to move there. With awareness on, a data node without a value takes no copies,
-    so the rule warns.
+    Otherwise the copies reserved for that zone stay unassigned. A data node without the attribute takes no copies, and
+    causes a warning.
     """
     settings = rule_input.seen.settings
     data = [node for node in rule_input.seen.nodes if node.holds_data]
@@ -81,10 +84,10 @@ def zones_present(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def closed_indices_replicated(rule_input: RuleInput) -> Iterator[Finding]:
-    """The engine can move every closed index off an evacuated node.
+    """With `drain`, the routing table has copies of every closed index.
 
-    It does so if the index was closed on 7.2 or later. Older ones are not in the routing table: their files stay on the
-    disk, and a node that returns with an empty disk has lost them.
+    The engine does not move an index that was closed before Elasticsearch 7.2, so a node with a fresh disk would lose
+    it. Open the index during the upgrade, or use `in_place`.
     """
     closed = [index for index in rule_input.seen.indices if index.closed and index.primaries]
     if not (rule_input.strategy.empties or rule_input.unsaved) or not closed:
@@ -102,7 +105,11 @@ def closed_indices_replicated(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def shard_limit_room(rule_input: RuleInput) -> Iterator[Finding]:
-    """With a node away, the cluster stays below its limit of shards. Above it, nobody can create an index."""
+    """With one node away, the cluster stays within `cluster.max_shards_per_node`.
+
+    Above it, no index can be created, so a rollover fails and clients lose writes. On Elasticsearch 6.8, which only
+    logs this, the rule warns.
+    """
     settings = rule_input.seen.settings
     nodes = len(expected_data(rule_input) - rule_input.spares) - (rule_input.strategy is not Strategy.SURGE)
     if nodes < 1:
@@ -128,9 +135,10 @@ def shard_limit_room(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def searchable_snapshots(rule_input: RuleInput) -> Iterator[Finding]:
-    """Warns about indices in a snapshot repository. Each move of a copy reads it from there again.
+    """Warns about indices mounted from a snapshot, because each move reads the repository again.
 
-    From OpenSearch 3 on, nodes with the role `warm` hold them, and no longer those with the role `search`.
+    Every node must reach it. On the way to OpenSearch 3, the rule blocks nodes that have the role `search` beside
+    others, and pure `search` nodes while such indices exist. Upgrade those by hand, with the role `warm`.
     """
     found = [index.name for index in rule_input.seen.indices if index.searchable_snapshot]
     yield from _search_nodes(rule_input, mounted=bool(found))
@@ -167,7 +175,10 @@ def _search_nodes(rule_input: RuleInput, *, mounted: bool) -> Iterator[Finding]:
 
 
 def dangling_indices(rule_input: RuleInput) -> Iterator[Finding]:
-    """Warns about indices on a disk that are not in the cluster. An evacuated node loses them."""
+    """Warns about indices that are on a disk, but not in the cluster (`GET _dangling`).
+
+    An evacuation does not move them, so a node with a fresh disk loses them. Import or delete them.
+    """
     found = rule_input.seen.dangling
     if found is None:
         yield warns(

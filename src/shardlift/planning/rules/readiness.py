@@ -26,7 +26,11 @@ _OPENSEARCH_3 = 3
 
 
 def known_faults(rule_input: RuleInput) -> Iterator[Finding]:
-    """The target has no known fault that concerns this cluster."""
+    """The target has no known fault that concerns this cluster.
+
+    A fault blocks if requests fail or nodes cannot join while both releases run; others warn. The finding names its
+    source and a better path, from `releases/known_faults.toml`.
+    """
     image, nodes = rule_input.image, rule_input.seen.nodes
     running = {(node.engine, node.version) for node in nodes}
     faults = faults_of(image.engine, image.version)
@@ -54,7 +58,11 @@ def _present(rule_input: RuleInput, wanted: Iterable[str]) -> Iterator[str]:
 
 
 def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
-    """Elasticsearch's own check for the next major version finds nothing. Its answer decides what blocks."""
+    """Elasticsearch's own check for the next major version (`GET _migration/deprecations`) finds nothing.
+
+    A `critical` finding blocks, unless the upgrade itself resolves it. Others warn, and so does a refused call. Old
+    indices are left to `index_compatible`.
+    """
     ready, target = rule_input.seen.readiness, rule_input.image
     running = {(node.engine, node.version.major + 1) for node in rule_input.seen.nodes}
     if ready is None or (target.engine, target.version.major) not in running:
@@ -96,7 +104,12 @@ def _resolution(rule_input: RuleInput, one: Deprecation) -> str:
 
 
 def no_removed_settings(rule_input: RuleInput) -> Iterator[Finding]:
-    """The target knows all settings of templates and indices, and of files that Shardlift does not translate."""
+    """The target knows all settings of templates, indices, and files that Shardlift does not translate.
+
+    A template blocks, because the engine would refuse its next index, often days later; the engine's own templates only
+    warn. An index warns, unless its searches would change. A file warns, because you can change it only together with
+    the version.
+    """
     ready = rule_input.seen.readiness
     if ready is None:
         return
@@ -191,7 +204,12 @@ def _removed_from_files(rule_input: RuleInput, ready: Readiness) -> Iterator[Fin
 
 
 def security_documents_current(rule_input: RuleInput) -> Iterator[Finding]:
-    """OpenSearch 3 can read the documents of the security plugin. Otherwise nobody can log in."""
+    """OpenSearch 3 can read the users and roles of the security plugin.
+
+    With the format of Open Distro 0.x, nobody could log in: run `securityadmin.sh -backup`, then `POST
+    _plugins/_security/api/migrate`. Only an administrator may ask, so other logins get a warning with the request to
+    send.
+    """
     ready, target = rule_input.seen.readiness, rule_input.image
     if ready is None or target.engine is not EngineKind.OPENSEARCH or target.version.major < _OPENSEARCH_3:
         return
@@ -212,7 +230,12 @@ def security_documents_current(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
-    """No client needs a version that the target does not pretend to have, or is two major versions older."""
+    """No client is too old for the target.
+
+    The rule blocks OpenSearch 3 while `compatibility.override_main_response_version` is true. Before a new major
+    version of Elasticsearch, it warns about Beats, Logstash, Kibana and clients that are two majors older. It sees only
+    the recent clients of the node that it asks.
+    """
     ready, target, settings = rule_input.seen.readiness, rule_input.image, rule_input.seen.settings
     if removed_in(OVERRIDE, target.engine, target.version) and settings.effective(OVERRIDE) == "true":
         yield blocks(
@@ -238,7 +261,11 @@ def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def own_java_fits(rule_input: RuleInput) -> Iterator[Finding]:
-    """The target runs on the Java of each node, if a person chose that Java."""
+    """Warns if a node uses a Java of your choice on which the target does not run.
+
+    A variable such as `OPENSEARCH_JAVA_HOME` wins over the Java of the package. Remove it, or point it to a newer Java.
+    The rule applies to hosts that Shardlift does not change itself.
+    """
     ready, target = rule_input.seen.readiness, rule_input.image
     if ready is None or not rule_input.operated:
         return
@@ -258,7 +285,12 @@ def _needs_other_java(host: HostSeen, target: Image) -> bool:
 
 
 def jvm_options_fit(rule_input: RuleInput) -> Iterator[Finding]:
-    """The target starts with the nodes' present `jvm.options`. Packages keep this file if someone has edited it."""
+    """Warns if the target does not start with an old `jvm.options`, on hosts that Shardlift does not change itself.
+
+    Packages keep an edited file. OpenSearch 3 refuses that of earlier releases, and Java 15 the collector CMS. The REST
+    API does not show edits, so the rule never blocks. The line that `--by-hand` prints repairs the file. Otherwise move
+    your own lines to `jvm.options.d`, and take the vendor's new file.
+    """
     ready, target, members = rule_input.seen.readiness, rule_input.image, rule_input.seen.members
     if ready is None or not rule_input.operated or rule_input.hosts:  # there, Shardlift itself adapts the file
         return
@@ -282,7 +314,11 @@ def jvm_options_fit(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def certificates_valid(rule_input: RuleInput) -> Iterator[Finding]:
-    """The certificates of the node that answered stay valid. With an expired one, no node can return."""
+    """The certificates of the node that answered are valid for 14 more days.
+
+    A running node keeps its connections, but cannot rejoin with an expired certificate. The rule warns, and blocks from
+    one day before the end. Only Elasticsearch lists certificates; check those of the other nodes yourself.
+    """
     ready, at = rule_input.seen.readiness, rule_input.seen.at
     if ready is None:
         return
@@ -297,7 +333,11 @@ def certificates_valid(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def others_in_order(rule_input: RuleInput) -> Iterator[Finding]:
-    """Nothing around the cluster has to be upgraded or stopped in a certain order."""
+    """Warns about monitoring clusters, remote clusters, and before a new major version Kibana or Dashboards.
+
+    Upgrade remote clusters first, and a follower before its leader. Stop Kibana or Dashboards before the upgrade, and
+    start only the new version: two versions overwrite each other's saved objects.
+    """
     seen, target = rule_input.seen, rule_input.image
     if seen.readiness is None:
         return

@@ -93,10 +93,11 @@ def _awareness_finding(rule_input: RuleInput) -> Finding:
 
 
 def zone_ceiling(rule_input: RuleInput) -> Iterator[Finding]:
-    """After the nodes have changed zones, every copy of a shard has a place.
+    """After a change of zones, every shard copy has a place.
 
-    With awareness of zones, a zone takes at most ceil(copies / zones) copies of a shard. Forced zones count even
-    without a data node (AwarenessAllocationDecider). The rule warns if the task changes the list of forced zones.
+    With awareness, a zone takes at most ceil(copies / zones) copies of a shard, and forced zones count even without
+    nodes. The rule warns if the task changes the forced zones or turns awareness on. If another tool manages these
+    settings, give it the new values.
     """
     settings = rule_input.seen.settings
     if _may_turn(rule_input):

@@ -60,7 +60,7 @@ _TOKEN_HEADER = APIKeyHeader(
 
 
 class Rights(IntEnum):
-    """What a caller may do. Each level includes those before it (docs/decisions/0038)."""
+    """What a caller may do. Each level includes those before it (docs/decisions/rights.md)."""
 
     PROJECT = 1
     ADMINISTRATOR = 2

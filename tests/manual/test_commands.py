@@ -1,0 +1,95 @@
+"""Each shell block of the manual runs as written, or says that it needs a real site. CONTRIBUTING.md has the rules."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+PAGES = sorted((*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")))
+MARK = "# Needs a real site"
+_SERVE = """shardlift serve &
+(set +x; until [ -e "$SHARDLIFT_HOME/serve.json" ]; do kill -0 $!; sleep 0.1; done)
+"""
+# The cluster of the tutorial, with a faster clock.
+_BOOKS = "shardlift cluster create books --driver sim --image opensearch:2.19.4 --nodes 3 --zones a,b,c --speed 600\n"
+_NEWEST = 'import json; print(json.load(open(0))["tasks"][0]["task_id"])'
+_TASK = f"$(shardlift task list books --json | python3 -c '{_NEWEST}')"
+
+
+def blocks(page: Path) -> list[str]:
+    """Return the shell blocks that need no real site."""
+    found = re.findall(r"^```sh\n(.*?)^```", page.read_text("utf-8"), re.DOTALL | re.MULTILINE)
+    return [block for block in found if not block.startswith(MARK)]
+
+
+def script(page: Path) -> str:
+    """Return the blocks of a page as one script, without the targets of `make`."""
+    text = "".join(block for block in blocks(page) if not block.startswith("make "))
+    text = re.sub(r"^(.*?) +# exit code (\d+)$", r"code=0; \1 || code=$?; test $code = \2", text, flags=re.MULTILINE)
+    text = re.sub(r"\bTASK\b", _TASK, text)
+    if text.startswith("shardlift serve\n"):
+        return _SERVE + text.removeprefix("shardlift serve\n")
+    if not text or "shardlift emulate" in text:
+        return text
+    return _SERVE + _BOOKS + text
+
+
+def run(text: str, folder: Path, home: Path) -> tuple[int, str]:
+    """Return exit code and output of a script. Everything that it has started ends with it."""
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("SHARDLIFT_")} | {
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "SHARDLIFT_HOME": str(home),
+        "SHARDLIFT_PORT": "0",
+        "SHARDLIFT_CLUSTER_LEASE_S": "60",  # a busy machine stops processes for seconds
+        "BROWSER": "true",
+    }
+    output = folder / "output"
+    with (
+        output.open("w") as sink,
+        subprocess.Popen(
+            ["bash", "-exo", "pipefail", "-c", f"{text}\nkill $(jobs -p) 2>/dev/null || true; wait"],
+            cwd=folder, env=environment, stdin=subprocess.DEVNULL, stdout=sink, stderr=sink, start_new_session=True,
+        ) as shell,
+    ):  # fmt: skip
+        try:
+            return shell.wait(), output.read_text()
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(shell.pid, signal.SIGKILL)
+
+
+@pytest.mark.parametrize("page", [page for page in PAGES if script(page)], ids=lambda page: page.name)
+def test_the_commands_of_a_page_work(page: Path, tmp_path: Path, fast_home: Path) -> None:
+    code, output = run(script(page), tmp_path, fast_home)
+    assert code == 0, output[-6000:]
+
+
+def test_a_wrong_command_or_exit_code_fails_its_page(tmp_path: Path, fast_home: Path) -> None:
+    page = tmp_path / "page.md"
+    for line, code in (("", 2), ("  # exit code 2", 0), ("  # exit code 3", 1)):
+        page.write_text(f"```sh\nshardlift emulate --no-such-option{line}\n```\n")
+        assert run(script(page), tmp_path, fast_home)[0] == code
+
+
+def test_ci_itself_runs_the_targets_of_make() -> None:
+    in_ci = {"setup", *re.findall(r"^make (\S+)", (ROOT / ".ci/run").read_text(), re.MULTILINE)}  # all need `setup`
+    lines = [
+        line for page in PAGES for block in blocks(page) if block.startswith("make ") for line in block.splitlines()
+    ]
+    assert lines
+    assert [line for line in lines if line.split()[0] != "make" or line.split()[1] not in in_ci] == []
+
+
+def test_no_block_escapes_by_another_language() -> None:
+    """Other tests run the Python. The rest is configuration, and no command."""
+    for page in PAGES:
+        languages = re.findall(r"^ *```(.*)\n(?s:.*?)^ *```$", page.read_text("utf-8"), re.MULTILINE)
+        assert set(languages) <= {"sh", "yaml", "hcl", "text", *["python"] * (page.name in {"css.md", "emulator.md"})}

@@ -1,0 +1,147 @@
+"""Write the lists of commands, settings, rules, API calls and errors from the code into the manual.
+
+A page names its list in a comment, `<!-- generated: NAME -->`. The list reaches from there to `<!-- end -->`.
+"""
+
+from __future__ import annotations
+
+import inspect
+import re
+import textwrap
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import Any
+
+from shardlift import errors, testing
+from shardlift.cli.main import COMMANDS, load
+from shardlift.planning.rules.lists import BATCH_RULES, NODE_RULES, PLAN_RULES
+from shardlift.server import errors as http_errors
+from shardlift.settings import Settings
+
+DOCS = Path(__file__).parents[1] / "docs"
+_GENERATED = re.compile(r"(<!-- generated: ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
+_COLUMNS = 120
+_MOMENTS = {"before the task": PLAN_RULES, "before each node": NODE_RULES, "for the order of nodes": BATCH_RULES}
+_CALLERS = {"Only for the owner": "owner", "Only for administrators": "administrator"}
+
+
+def table(head: tuple[str, ...], rows: Iterable[tuple[object, ...]]) -> Iterator[str]:
+    yield f"| {' | '.join(head)} |"
+    yield "|---" * len(head) + "|"
+    for row in rows:
+        yield "| " + " | ".join(str(cell).replace("|", r"\|") for cell in row) + " |"
+
+
+def summary(text: str | None) -> str:
+    """Return the first paragraph of a docstring, in one line."""
+    return " ".join(inspect.cleandoc(text or "").partition("\n\n")[0].split())
+
+
+def leaves() -> dict[str, Any]:
+    """Return every command that does something, by its words, such as `task show`."""
+
+    def below(words: str, command: Any) -> Iterator[tuple[str, Any]]:
+        if not hasattr(command, "commands"):
+            yield words, command
+        for name, one in getattr(command, "commands", {}).items():
+            yield from below(f"{words} {name}", one)
+
+    return dict(leaf for name in COMMANDS for leaf in below(name, load(name)))
+
+
+def commands() -> Iterator[str]:
+    def usage(words: str, command: Any) -> str:
+        parts = ["shardlift", words]
+        for parameter in command.params:
+            name = parameter.opts[0]
+            if not name.startswith("-"):
+                parts.append(name.upper() if parameter.required else f"[{name.upper()}]")
+            elif parameter.required:
+                parts.append(f"{name} ...")
+        return f"`{' '.join(parts)}`"
+
+    return table(("command", "purpose"), ((usage(words, one), summary(one.help)) for words, one in leaves().items()))
+
+
+def settings() -> Iterator[str]:
+    def default(field: Any) -> str:
+        if field.default_factory is not None:
+            return "[see below](#the-home)"
+        return f"`{str(field.default).removesuffix('.0')}`" if field.default != "" else "empty"
+
+    rows = (
+        (f"`SHARDLIFT_{name.upper()}`", default(one), one.description) for name, one in Settings.model_fields.items()
+    )
+    return table(("variable", "default", "meaning"), rows)
+
+
+def rules() -> Iterator[str]:
+    for rule in sorted({*PLAN_RULES, *NODE_RULES, *BATCH_RULES}, key=lambda one: one.__name__):
+        when = ", ".join(moment for moment, listed in _MOMENTS.items() if rule in listed)
+        text = f"{' '.join((rule.__doc__ or '').split())} *Checked {when}.*"
+        # In the source, the manual is a command. Here, it is a link.
+        text = re.sub(r"`shardlift docs (\w+)#([\w-]+)`", r"[\1.md](\1.md#\2)", text)
+        yield from (f"### {rule.__name__}", "")
+        yield from textwrap.wrap(text, _COLUMNS, break_long_words=False, break_on_hyphens=False)
+        yield ""
+
+
+def calls() -> Iterator[str]:
+    def caller(operation: Any) -> str:
+        return next((who for words, who in _CALLERS.items() if words in operation.get("description", "")), "any key")
+
+    with testing.emulator() as running:
+        document: Any = running.call("GET", "/openapi.json")
+    rows = (
+        (f"`{method.upper()} {path.removeprefix('/api/v1')}`", operation["summary"], caller(operation))
+        for path, methods in sorted(document["paths"].items())
+        if path.startswith("/api/v1/")
+        for method, operation in methods.items()
+    )
+    return table(("call", "purpose", "needs"), rows)
+
+
+def error_kinds() -> Iterator[str]:
+    kinds = {
+        kind.code: kind
+        for kind in reversed(vars(errors).values())  # of two classes with one code, the base class explains it
+        if isinstance(kind, type) and issubclass(kind, errors.ShardliftError)
+    }
+    rows = (
+        (f"`{code}`", kind.exit_code, http_errors.native_error(kind("")).row.status, summary(kind.__doc__))
+        for code, kind in sorted(kinds.items(), key=lambda item: (item[1].exit_code, item[0]))
+    )
+    return table(("`error`", "exit code", "HTTP status", "meaning"), rows)
+
+
+def css_errors() -> Iterator[str]:
+    statuses: dict[tuple[str, str], set[int]] = {}
+    for row in vars(http_errors).values():
+        if isinstance(row, http_errors.Row):
+            statuses.setdefault((row.code, row.text), set()).add(row.status)
+    rows = ((f"`{code}`", ", ".join(map(str, sorted(found))), text) for (code, text), found in sorted(statuses.items()))
+    return table(("`error_code`", "HTTP status", "`error_msg` begins with"), rows)
+
+
+LISTS: dict[str, Callable[[], Iterator[str]]] = {
+    one.__name__.replace("_", "-"): one for one in (commands, settings, rules, calls, error_kinds, css_errors)
+}
+
+
+def current(text: str) -> str:
+    """Return a page with the lists as the code has them."""
+    return _GENERATED.sub(
+        lambda found: "\n".join((found[1], *LISTS[found[2]](), found[3])).replace("\n\n\n", "\n"), text
+    )
+
+
+def main() -> None:
+    for page in sorted(DOCS.glob("*.md")):
+        old = page.read_text("utf-8")
+        if (new := current(old)) != old:
+            page.write_text(new, "utf-8")
+            print(f"docs/{page.name}: written anew")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,95 @@
+"""Draw an upgrade for the manual: where the shard copies are at six moments of a simulated one."""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+from tests.worlds import NEW, OLD, open_lab
+
+from shardlift.execution.executor import Event
+from shardlift.logs import configure_logs, only_warnings
+from shardlift.model import CopyState, Strategy, SubStep
+from shardlift.simulator.parts import IndexSpec
+from shardlift.simulator.world import World
+from shardlift.trials.time import VirtualLoop
+
+TARGET = Path(__file__).parents[1] / "docs" / "images" / "upgrade.svg"
+_LEFT, _NODE, _ROW, _CHIP = 290, 200, 62, 36
+_STYLE = (
+    "text{font:14px system-ui,sans-serif;fill:#1f2328}.small{font-size:12px;fill:#57606a}"
+    ".old{fill:#eef0f3}.new{fill:#d9f2e1}.away{fill:#fff;stroke:#8c959f;stroke-dasharray:5 4}"
+    ".primary{fill:#0b5cad}.replica{fill:#fff;stroke:#0b5cad}.chip{font-size:12px;text-anchor:middle;fill:#0b5cad}"
+    ".on-primary{fill:#fff}"
+)
+
+
+def chip(x: int, y: int, name: str, *, primary: bool) -> str:
+    return (
+        f'<rect class="{"primary" if primary else "replica"}" x="{x}" y="{y}" width="30" height="20" rx="4"/>'
+        f'<text class="chip{" on-primary" * primary}" x="{x + 15}" y="{y + 14}">{name}</text>'
+    )
+
+
+def moment(world: World, order: tuple[str, ...], number: int, title: str, detail: str) -> Iterator[str]:
+    """Yield one row: the nodes in the order of the plan, each with its started copies."""
+    world.advance()
+    y = 14 + number * _ROW
+    yield f'<text x="16" y="{y + 22}">{title}</text><text class="small" x="16" y="{y + 40}">{detail}</text>'
+    for at, name in enumerate(order):
+        node, x = world.nodes[name], _LEFT + at * (_NODE + 10)
+        kind = "away" if not node.up else "new" if node.version == NEW.version else "old"
+        yield f'<rect class="{kind}" x="{x}" y="{y}" width="{_NODE}" height="{_ROW - 10}" rx="6"/>'
+        runs = node.version if node.up else "stopped"
+        yield f'<text class="small" x="{x + 8}" y="{y + 17}">node {at + 1}: {runs}</text>'
+        started = [one for one in world.copies_on(name) if one.state is CopyState.STARTED and node.up]
+        for place, copy in enumerate(sorted(started, key=lambda one: (one.index, one.shard))):
+            label = "S" if copy.index == "single" else "ABC"[copy.shard]
+            yield chip(x + 8 + place * _CHIP, y + 25, label, primary=copy.primary)
+
+
+async def draw(home: Path) -> str:
+    async with open_lab(home, indices=1, shards=3) as lab:
+        lab.world.create_index(IndexSpec("single", 1, 0))
+        await lab.clock.sleep(60)
+        order = (await lab.submit(Strategy.AUTO)).total
+        first, second, third = order
+        assert any(one.index == "single" for one in lab.world.copies_on(third)), "as the captions say"
+        moments = {
+            Event("begun", first, SubStep(0)): (f"Before: {OLD.version}", "A, B and C have a replica, and S has none"),
+            Event("begun", first, SubStep(7)): ("Node 1 is away", "replicas take over, and nothing is rebuilt"),
+            Event("begun", second, SubStep(0)): ("Node 1 is back", "its copies replay only what they missed"),
+            Event("begun", second, SubStep(7)): ("Node 2 is away", "each shard keeps a started copy"),
+            Event("begun", third, SubStep(7)): ("Node 3 is away", "the only copy of S has moved away first"),
+        }
+        rows: list[str] = []
+
+        def observe(event: Event) -> None:
+            if event in moments:
+                rows.append("\n".join(moment(lab.world, order, len(rows), *moments[event])))
+
+        await lab.drive(observe)
+        rows.append(
+            "\n".join(moment(lab.world, order, len(rows), f"After: {NEW.version}", "all settings are restored"))
+        )
+    y = 18 + len(rows) * _ROW
+    key = chip(_LEFT, y, "A", primary=True) + chip(_LEFT + 110, y, "A", primary=False)
+    key += f'<text class="small" x="{_LEFT + 36}" y="{y + 14}">primary</text>'
+    key += f'<text class="small" x="{_LEFT + 146}" y="{y + 14}">replica</text>'
+    width, height = _LEFT + 3 * (_NODE + 10) + 6, y + 32
+    head = f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}">'
+    head += f"<style>{_STYLE}</style>"
+    return "\n".join((head, f'<rect width="{width}" height="{height}" rx="8" fill="#fff"/>', *rows, key, "</svg>\n"))
+
+
+def main() -> None:
+    configure_logs()
+    only_warnings()
+    with tempfile.TemporaryDirectory() as home, asyncio.Runner(loop_factory=VirtualLoop) as runner:
+        TARGET.write_text(runner.run(draw(Path(home))), "utf-8")
+
+
+if __name__ == "__main__":
+    main()
