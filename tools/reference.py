@@ -81,7 +81,7 @@ def rules() -> Iterator[str]:
         text = f"{' '.join((rule.__doc__ or '').split())} *Checked {when}.*"
         # In the source, the manual is a command. Here, it is a link.
         text = re.sub(r"`shardlift docs (\w+)#([\w-]+)`", r"[\1.md](\1.md#\2)", text)
-        yield from (f"### {rule.__name__}", "")
+        yield f"### {rule.__name__}"
         yield from textwrap.wrap(text, _COLUMNS, break_long_words=False, break_on_hyphens=False)
         yield ""
 

@@ -101,8 +101,9 @@ def not_leaving(rule_input: RuleInput) -> Iterator[Finding]:
 def data_nodes_minimum(rule_input: RuleInput) -> Iterator[Finding]:
     """The cluster has enough data nodes: three for `drain`, two for `in_place` and `auto`, one for `surge`.
 
-    While one of three nodes is empty, two copies of a shard still have a node each. A cluster of one node needs
-    downtime: take a snapshot, stop the engine, install the release, and start it on the same data.
+    A change of zones needs three, and restarts and replacements are exempt. While one of three nodes is empty, two
+    copies of a shard still have a node each. A cluster of one node needs downtime: take a snapshot, stop the engine,
+    install the release, and start it on the same data.
     """
     if rule_input.strategy is Strategy.SURGE:
         return  # the spare node joins first; copies_fit and the dry run check where the copies go

@@ -129,7 +129,7 @@ def _rebuild(rule_input: RuleInput, index: IndexSeen) -> str:
 
 
 def java_available(rule_input: RuleInput) -> Iterator[Finding]:
-    """The host has a Java that the target runs on, with the modules that it needs.
+    """On a local cluster: the machine has a Java that the target runs on, with the modules that it needs.
 
     Shardlift searches `SHARDLIFT_JAVA_HOMES`, `JAVA_HOME` and `/usr/lib/jvm`, then uses its own. Restart the server
     after you change these variables.
@@ -144,7 +144,7 @@ def java_available(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def plugins_available(rule_input: RuleInput) -> Iterator[Finding]:
-    """The target image has every plugin that the nodes use.
+    """On a local cluster: the target image has every plugin that the nodes use.
 
     A plugin must match its engine's version exactly. Without it, a node cannot open the indices that need it.
     """

@@ -78,8 +78,8 @@ def _too_many(rule_input: RuleInput, whom: str, evidence: str) -> Finding:
 def tier_order(rule_input: RuleInput) -> Iterator[Finding]:
     """Colder tiers go first: frozen, cold, warm, hot, other data, no data.
 
-    Policies move data to colder nodes, and a copy cannot go to an older node. The order applies first to nodes that are
-    not master-eligible, then to the others. Nodes under repair go first, and the master last.
+    Policies move data to colder nodes, and a copy cannot go to an older node. Master-eligible nodes follow all others,
+    again by tier. Nodes under repair go first, and the master last.
     """
     seen = rule_input.seen
     placed = {

@@ -106,9 +106,9 @@ def _resolution(rule_input: RuleInput, one: Deprecation) -> str:
 def no_removed_settings(rule_input: RuleInput) -> Iterator[Finding]:
     """The target knows all settings of templates, indices, and files that Shardlift does not translate.
 
-    A template blocks, because the engine would refuse its next index, often days later; the engine's own templates only
-    warn. An index warns, unless its searches would change. A file warns, because you can change it only together with
-    the version.
+    The rule blocks for a template of yours, because the engine would refuse its next index, often days later. It also
+    blocks if searches of an index would change. Otherwise it warns; you can change a file only together with the
+    version.
     """
     ready = rule_input.seen.readiness
     if ready is None:
@@ -263,8 +263,8 @@ def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
 def own_java_fits(rule_input: RuleInput) -> Iterator[Finding]:
     """Warns if a node uses a Java of your choice on which the target does not run.
 
-    A variable such as `OPENSEARCH_JAVA_HOME` wins over the Java of the package. Remove it, or point it to a newer Java.
-    The rule applies to hosts that Shardlift does not change itself.
+    A variable such as `OPENSEARCH_JAVA_HOME` wins over the Java of the package. Remove it from `/etc/default` or
+    `/etc/sysconfig`, or point it to a newer Java. The rule applies to adopted clusters.
     """
     ready, target = rule_input.seen.readiness, rule_input.image
     if ready is None or not rule_input.operated:
@@ -289,7 +289,8 @@ def jvm_options_fit(rule_input: RuleInput) -> Iterator[Finding]:
 
     Packages keep an edited file. OpenSearch 3 refuses that of earlier releases, and Java 15 the collector CMS. The REST
     API does not show edits, so the rule never blocks. The line that `--by-hand` prints repairs the file. Otherwise move
-    your own lines to `jvm.options.d`, and take the vendor's new file.
+    your own lines to `jvm.options.d`, and take the vendor's new file. A container needs nothing, unless you mount the
+    file.
     """
     ready, target, members = rule_input.seen.readiness, rule_input.image, rule_input.seen.members
     if ready is None or not rule_input.operated or rule_input.hosts:  # there, Shardlift itself adapts the file
