@@ -19,7 +19,7 @@ def blocks(language: str) -> list[str]:
     return re.findall(rf"```{language}\n(.*?)```", TEXT, re.DOTALL)
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def css() -> Iterator[Emulator]:
     structlog.reset_defaults()  # after `capture_logs` in other tests, logs go to standard output
     with emulator(speed=5000) as running:
@@ -27,15 +27,15 @@ def css() -> Iterator[Emulator]:
     structlog.reset_defaults()
 
 
-@pytest.mark.parametrize(("at", "version"), [(0, "3."), (1, "3.")])
+@pytest.mark.parametrize("at", [0, 1])
 def test_the_python_examples_upgrade_a_cluster(
-    css: Emulator, at: int, version: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    css: Emulator, at: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for name in ("url", "project_id", "ak", "sk", "token", "cluster_id"):
         monkeypatch.setenv(f"CSS_{name.upper()}", getattr(css, name))
     exec(compile(blocks("python")[at], "docs/css.md", "exec"), {})
     image, status, nodes = capsys.readouterr().out.split()
-    assert image.startswith(version)
+    assert image.startswith("3.")
     assert (status, len(nodes.split(","))) == ("SUCCESS", 3)
 
 

@@ -214,6 +214,7 @@ def test_an_unexpected_error_is_one_line_and_a_log(shardlift, fast_home):
 def test_tables_show_the_same_as_the_documents(books):
     document = books("cluster", "show", "books", "--json")[1]
     assert "books" in books("cluster", "list")[1]
+    assert "administrator" in books("key", "list")[1]
     shown = books("cluster", "show", "books")[1]
     for value in (document["nodes"][0]["pid"], "2.19.4_1.0.0_1124", "default", document["nodes"][2]["url"]):
         assert str(value) in shown
@@ -297,6 +298,7 @@ def test_docs_show_a_page_a_section_and_all_titles(shardlift):
     assert section in whole
     assert "\n## " not in section
     assert shardlift("docs", "production", "--json")[1]["text"] + "\n" == whole
+    assert "<!--" not in shardlift("docs", "settings")[1]
     for wrong in ("../README", "production#none"):
         code, _, err = shardlift("docs", wrong)
         assert (code, "remedy: " in err) == (4, True)

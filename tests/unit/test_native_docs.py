@@ -122,9 +122,11 @@ async def test_the_page_can_read_the_document(document: dict[str, Any]) -> None:
 
 
 async def test_the_calls_that_the_guide_names_exist(document: dict[str, Any]) -> None:
-    text = (Path(__file__).parents[2] / "docs" / "api.md").read_text("utf-8")
-    named = set(re.findall(r"/api/v1(?:/[\w${}.-]+)*", text)) - {"/api/v1"}
-    assert len(named) > 3
+    pages = (Path(__file__).parents[2] / "docs").glob("*.md")
+    text = "".join(page.read_text("utf-8") for page in pages if page.name != "emulator.md")  # it has more calls
+    text = re.sub(r'\bapi "?(?=clusters/|tasks/)', "/api/v1/", text).replace("/emulated/", "/{cluster}/")
+    named = set(re.findall(r"/api/v1(?:/[\w${}.-]+)*", text)) - {"/api/v1", "/api/v1/$1"}
+    assert len(named) > 8
     known = {re.sub(r"\{\w+\}", "*", path) for path in document["paths"]}
     for path in named:
         assert re.sub(r"\$\w+|\{\w+\}", "*", path) in known, path

@@ -13,6 +13,7 @@ from shardlift.errors import NotFoundError
 
 _PACKAGE = Path(__file__).parents[1]
 _HEADING = re.compile(r"(#+) (.+)")
+_COMMENT = re.compile(r"^<!-- .* -->\n*", re.MULTILINE)  # they mark the generated lists
 
 
 def docs(
@@ -36,7 +37,7 @@ def docs(
     if as_json:
         print_json({"page": page, "text": text})
     else:
-        typer.echo(text)
+        typer.echo(_COMMENT.sub("", text))
 
 
 def pages() -> dict[str, str]:

@@ -42,11 +42,12 @@ def list_(context: typer.Context, project: Project = None, as_json: AsJson = Fal
             one["ak"],
             one["name"],
             one["project"],
+            "administrator" if one["administrator"] else "project",
             *map(moment, (one["created_at"], one["last_used_at"], one["previous_until"])),
         )
         for one in found["keys"]
     ]
-    print_table(["AK", "NAME", "PROJECT", "CREATED", "LAST USED", "OLD SECRET UNTIL"], rows, empty="no key")
+    print_table(["AK", "NAME", "PROJECT", "RIGHTS", "CREATED", "LAST USED", "OLD SECRET UNTIL"], rows, empty="no key")
 
 
 @app.command("rotate")

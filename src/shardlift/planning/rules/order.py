@@ -105,9 +105,9 @@ def tier_order(rule_input: RuleInput) -> Iterator[Finding]:
 def one_master_at_a_time(rule_input: RuleInput) -> Iterator[Finding]:
     """A master-eligible node stops only while all others are in the cluster, and a batch has one of them.
 
-    It may have more if a majority of the votes stays (two of 5 or 6, three of 7 or 8), three electable nodes stay, the
-    voting configuration shrinks automatically, no node runs Elasticsearch 6, and `cluster.max_voting_config_exclusions`
-    allows as many.
+    Two of 5 or 6 may stop together, and three of 7 or 8, if three electable nodes stay. For that, the voting
+    configuration must shrink automatically, no node may run Elasticsearch 6, and `cluster.max_voting_config_exclusions`
+    must allow as many.
     """
     masters = expected_masters(rule_input)
     most = masters_at_once(rule_input, masters)
