@@ -106,6 +106,12 @@ async def test_other_host_names_and_forms_of_other_pages_are_refused(world: Worl
     assert ("person:ann", "page", "pause", "accepted") in {(r.actor, r.door, r.action, r.outcome) for r in records}
 
 
+async def test_the_runbook_offers_no_sentence_as_a_command(world: World) -> None:
+    async with signed_in(world, Role.OPERATOR, world.mine.project_id) as client:
+        page = await client.get(f"/clusters/{world.cluster.name}/upgrade/commands?image=3.4.0")
+    assert ("<span>Download opensearch:3.4.0" in page.text, "Run on" in page.text) == (True, False)
+
+
 async def test_people_see_only_their_project_and_guests_change_nothing(world: World) -> None:
     task = await world.upgrade()
     async with signed_in(world, Role.OPERATOR, "another") as client:

@@ -36,7 +36,7 @@ def _css_emulator(request: pytest.FixtureRequest) -> Iterator[Emulator]:
 
 
 try:
-    from pytest import fixture  # noqa: PT013
+    from pytest import fixture  # noqa: PT013 - only if pytest is installed
 except ImportError:  # `shardlift.testing` works without pytest, and names the fixture
     css_emulator = None
 else:

@@ -30,6 +30,14 @@ class Action:
     command: str
     until: str = ""
 
+    @property
+    def can_be_pasted(self) -> bool:
+        """Whether `command` is a request or a line for a shell. Otherwise it says in words what to do.
+
+        `upgrade_commands` makes the only lines for a shell.
+        """
+        return self.where == "cluster" or self.command.startswith("sudo ")
+
 
 def recoveries_at_once(plan: Plan) -> int | None:
     """Return how many copies may recover on a node at once; None for the engine's default of two.

@@ -20,7 +20,7 @@ from shardlift.service.sessions import Role
 
 ASSETS = {"page.css": "text/css", "page.js": "text/javascript"}
 # All people with the same rights share a rendering, so its forms have no token. `page` and our script put it in.
-_NO_TOKEN = 'name="csrf" value=""'  # noqa: S105
+_NO_TOKEN = 'name="csrf" value=""'  # noqa: S105 - an empty field, and no secret
 # For a tab: the sign in its title, and colour and shape of its icon.
 _TABS = {
     State.BAD: ("✖", "#bb2029", "M4 5.5L5.5 4 8 6.5 10.5 4 12 5.5 9.5 8 12 10.5 10.5 12 8 9.5 5.5 12 4 10.5 6.5 8z"),
