@@ -85,3 +85,11 @@ def test_a_terminal_shows_how_long_the_first_hosts_have_worked() -> None:
     *hosts, last = view.render().plain.splitlines()
     assert (len(hosts), hosts[0]) == (10, "the host of n0 gets it ... 1 min 15 s")
     assert last.startswith("15 more hosts work; ")
+
+
+def test_work_gets_its_last_line_although_the_server_has_forgotten_it() -> None:
+    view = ActivityView(Console(file=(said := io.StringIO())))
+    view.show([gets("n1", 75, ended=False)])
+    view.show([])
+    view.end()
+    assert said.getvalue().splitlines()[-1] == "the host of n1 gets it: 1 min 15 s"

@@ -44,7 +44,7 @@ class ActivityView:
         self._said: set[tuple[int, bool]] = set()
 
     def show(self, activities: list[Document]) -> None:
-        self._last = activities
+        self._last = activities or self._last  # the list is empty just before the answer arrives
         for number, one in enumerate(activities):
             if (number, one["ended"]) not in self._said and (one["ended"] or not self.console.is_terminal):
                 self._said.add((number, one["ended"]))

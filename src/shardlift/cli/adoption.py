@@ -70,7 +70,7 @@ def adopt(
         )
     if with_comma := [node["name"] for node in cluster["nodes"] if "," in node["name"]]:
         say(f"the node {with_comma[0]!r} has a comma in its name: clients of the CSS API will take it for two nodes")
-    say(f"{cluster['engine']}:{cluster['version']} is now known as {name}; nothing was changed there")
+    say(f"Shardlift now knows this {cluster['engine']}:{cluster['version']} as {name}; nothing was changed there")
     check = command("shardlift check {} --to IMAGE", name)
     upgrade = command("shardlift upgrade {} --to IMAGE" if ssh else "shardlift upgrade {} --to IMAGE --by-hand", name)
     say(f"next: `{check}`, then `{upgrade}`")
@@ -104,7 +104,7 @@ def inspect(
             "drop-ins": ", ".join(host["drop_ins"]) or "none",
             "extra plugins": ", ".join(host["extra_plugins"]) or "none",
             "interferes": ", ".join(host["interferes"]) or "nothing",
-            "clock": f"{host['ahead_s']} s ahead of this machine" if host["ahead_s"] else "right",
+            "clock": f"{host['ahead_s']:+} s from this machine's" if host["ahead_s"] else "right",
         })  # fmt: skip
     say(f"next: `{command('shardlift check {} --to IMAGE', cluster)}` says what of this prevents an upgrade")
 

@@ -26,7 +26,7 @@ if TYPE_CHECKING:  # at run time they are imported where they are needed: most c
 
 HERE = (
     "no `shardlift serve` runs on this home, so this command does the work itself."
-    " The work pauses if you press Ctrl-C or close the terminal"
+    " The work stops, even while a node is down, if you press Ctrl-C or close the terminal"
 )
 _USUAL_VARIABLES = {"SHARDLIFT_HOME", "SHARDLIFT_URL", "SHARDLIFT_TOKEN", "SHARDLIFT_CLUSTER_PASSWORD"}
 
@@ -223,8 +223,8 @@ def next_step(session: Session, command: str) -> str:
     if session.served():
         return f"follow it with `{command}`"
     return (
-        "no `shardlift serve` runs on this home, so the work goes on only while a terminal watches it. Start a"
-        f" server, or run `{command}`, which does the work itself"
+        "no `shardlift serve` runs on this home, so the work goes on only while a terminal watches it. If none"
+        f" does, start a server, or run `{command}`, which does the work itself"
     )
 
 
@@ -233,6 +233,6 @@ def interrupted(session: Session, command: str, end: str) -> str:
     if session.served():
         return f"the server continues the work; `{command}` shows it again"
     return (
-        f"the work is paused, and the cluster settings that it changed stay changed. `{command}` continues the work."
-        f" `{end}` ends it and restores the settings"
+        "the work has stopped where it was: a node may be down, and the cluster settings stay changed."
+        f" `{command}` continues the work. `{end}` ends it and restores the settings"
     )

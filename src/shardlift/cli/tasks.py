@@ -48,6 +48,8 @@ def list_(
     ]  # fmt: skip
     columns = ["ID", "KIND", "STATUS", "NODES", "STRATEGY", "CREATED", "HOP"]
     print_table(columns, rows, empty="this cluster has no task yet")
+    for task in page["tasks"]:
+        _say_who_works(session_of(context), task)
     with suppress(NotFoundError):
         route = client.get("clusters", cluster, "route")
         if route["status"] == UpgradePathStatus.RUNNING and route["waiting_for"]:
@@ -58,7 +60,15 @@ def list_(
 def show(context: typer.Context, task: TaskId, as_json: AsJson = False) -> None:
     """Show a task with the sub-steps of its newest nodes."""
     client = client_of(context)
-    print_task(client, client.get("tasks", task), as_json=as_json)
+    found = client.get("tasks", task)
+    print_task(client, found, as_json=as_json)
+    _say_who_works(session_of(context), found)
+
+
+def _say_who_works(session: Session, task: Document) -> None:
+    """Without a server, a task is also RUNNING after its terminal has gone."""
+    if task["status"] == TaskStatus.RUNNING and not (task["paused"] and task["at_rest"]) and not session.served():
+        say(next_step(session, command("shardlift task watch {}", task["task_id"])))
 
 
 @app.command("watch")

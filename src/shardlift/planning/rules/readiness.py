@@ -310,7 +310,7 @@ def jvm_options_fit(rule_input: RuleInput) -> Iterator[Finding]:
                 reason=f"{target.reference} does not start if these nodes keep their jvm.options: {old.what}",
                 evidence=old.source,
                 remedy="move your own lines, such as -Xms and -Xmx, to a file in jvm.options.d; when you install the "
-                "new version, take its jvm.options",
+                "new version, take its jvm.options. Over SSH, Shardlift changes the file for you",
             )
 
 
