@@ -130,6 +130,9 @@ class NodeSeen:
         return self.disk_total_bytes - self.disk_available_bytes
 
 
+_SERVING = (CopyState.STARTED, CopyState.RELOCATING)
+
+
 @dataclass(frozen=True, slots=True)
 class ShardCopy:
     """One copy of one shard. `node` is None while unassigned; `size_bytes` is None where the engine did not say.
@@ -156,7 +159,7 @@ class ShardCopy:
     @property
     def serving(self) -> bool:
         """Whether it could be the only copy: a relocating source serves until its target has taken over."""
-        return self.state in (CopyState.STARTED, CopyState.RELOCATING) and not self.search_only
+        return self.state in _SERVING and not self.search_only
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
@@ -69,7 +69,7 @@ def forecast(rule_input: RuleInput, plan: Plan, on_move: Callable[[Move], None] 
     release = (rule_input.image.engine is EngineKind.OPENSEARCH, rule_input.image.version)
     seen = replace(rule_input.seen, settings=held_settings(rule_input))
     state = build_state(seen, (*rule_input.cluster.nodes, *spare_nodes(plan, rule_input)), release)
-    return _Walk(state, plan, on_move or (lambda _move: None)).run(rule_input.seen.settings)
+    return _Walk(state, plan, on_move).run(rule_input.seen.settings)
 
 
 @dataclass(slots=True)
@@ -78,7 +78,7 @@ class _Tally:
 
     copies: int = 0
     size_bytes: int = 0
-    targets: Counter[str] = field(default_factory=Counter)
+    targets: dict[str, int] = field(default_factory=lambda: defaultdict(int))
     bytes_to: dict[str, int] = field(default_factory=lambda: defaultdict(int))
     kept: int = 0
     held: int = 0
@@ -115,7 +115,7 @@ class _Tally:
 
 
 class _Walk:
-    def __init__(self, state: State, plan: Plan, on_move: Callable[[Move], None]) -> None:
+    def __init__(self, state: State, plan: Plan, on_move: Callable[[Move], None] | None) -> None:
         self._state, self._plan, self._on_move = state, plan, on_move
         self._chooser = Chooser(state)
         self._obstacles = Obstacles(state)
@@ -220,7 +220,8 @@ class _Walk:
         first = not self._first_moves
         for copy, target in drained.moved.items():
             tally.add(target.name, copy.size_bytes)
-            self._moved(copy, place, target, first=first)
+            if first or self._on_move is not None:
+                self._moved(copy, place, target, first=first)
         tally.dropped += len(drained.dropped)
         for copy in drained.stuck:
             held = copy.last
@@ -230,7 +231,8 @@ class _Walk:
 
     def _moved(self, copy: Copy, source: Place, target: Place, *, first: bool) -> None:
         move = Move(copy.group.index.name, copy.group.shard, source.name, target.name)
-        self._on_move(move)
+        if self._on_move is not None:
+            self._on_move(move)
         # The engine would refuse a move to a spare node that has not joined yet.
         if first and target.id and len(self._first_moves) < _FIRST_MOVES_MAX:
             self._first_moves.append(move)

@@ -82,30 +82,29 @@ def _part(state: State, chooser: Chooser) -> Iterator[_Moved]:
 def _even_out(state: State, chooser: Chooser) -> Iterator[_Moved]:
     """Move copies from the node with most to the node with fewest, as long as the deciders allow it."""
     light = [place for place in state.places.values() if place.present and place.holds_data]
-    heavy = [*light]
+    counts = {place: len(place.copies) for place in light}
     for _ in range(_BALANCED_MAX):
         if not light:
             return
-        target = min(light, key=_count)
-        copy = _spare_copy(chooser, heavy, target)
+        target = min(light, key=counts.__getitem__)
+        copy = _spare_copy(chooser, counts, target)
         if copy is None:
             light.remove(target)
         else:
+            assert copy.place is not None, "it was found on a node"
+            counts[copy.place] -= 1
+            counts[target] += 1
             yield _moved(state, copy, target)
 
 
-def _spare_copy(chooser: Chooser, heavy: list[Place], target: Place) -> Copy | None:
-    for place in sorted(heavy, key=_count, reverse=True):
-        if _count(place) - _count(target) < _UNEVEN:
+def _spare_copy(chooser: Chooser, counts: dict[Place, int], target: Place) -> Copy | None:
+    for place in sorted(counts, key=counts.__getitem__, reverse=True):
+        if counts[place] - counts[target] < _UNEVEN:
             return None
         found = next((copy for copy in place.copies if chooser.legal(copy, target)), None)
         if found is not None:
             return found
     return None
-
-
-def _count(place: Place) -> int:
-    return len(place.copies)
 
 
 def _moved(state: State, copy: Copy, target: Place) -> _Moved:

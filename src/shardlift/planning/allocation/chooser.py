@@ -20,6 +20,7 @@ _LOCATIONS_MAX = 8
 # How many looks at nodes may be in vain, and how many nodes the search then tries for each copy.
 _VAIN_MAX = 1_000_000
 _LOOKS_MIN = 16
+_BESIDES_ROOM = tuple(decide for decide in PAIR_DECIDERS if decide not in ROOM)
 
 
 _Entry = tuple[float, int, int, Place]
@@ -226,16 +227,24 @@ class Chooser:
 
     def legal(self, copy: Copy, place: Place) -> bool:
         """Whether no decider objects to the copy going there."""
-        return self.room_lacks(copy, place) and all(decide(self._state, copy, place) is None for decide in ROOM)
+        return self._allowed(copy, place, PAIR_DECIDERS)
 
     def room_lacks(self, copy: Copy, place: Place) -> bool:
         """Whether at most a lack of room keeps the copy off the node. Another copy may make room."""
-        return (
-            place.open
-            and place in self._reach(copy.group.index.kin).members
-            and all(decide(self._state, copy) is None for decide in ANYWHERE)
-            and all(decide(self._state, copy, place) is None for decide in PAIR_DECIDERS if decide not in ROOM)
-        )
+        return self._allowed(copy, place, _BESIDES_ROOM)
+
+    def _allowed(self, copy: Copy, place: Place, deciders: tuple[Decider, ...]) -> bool:
+        # This runs for each move, and `all` with a generator would take longer than the deciders.
+        state = self._state
+        if not place.open or place not in self._reach(copy.group.index.kin).members:
+            return False
+        for anywhere in ANYWHERE:
+            if anywhere(state, copy) is not None:
+                return False
+        for decide in deciders:  # noqa: SIM110 - as above
+            if decide(state, copy, place) is not None:
+                return False
+        return True
 
     def open_for(self, kin: Kin) -> int:
         """Return the number of open nodes that indices of this kin may use."""

@@ -220,7 +220,7 @@ def deciders_for(state: State, index: Index, *, located: bool) -> tuple[Decider,
 def objections(state: State, copy: Copy, place: Place) -> tuple[Decision, ...]:
     """Return all objections to moving the copy to that node."""
     kin = copy.group.index.kin
-    said = [(one.__name__, one(state, kin, place)) for one in PLACE_DECIDERS]
-    said += [(one.__name__, one(state, copy)) for one in ANYWHERE]
-    said += [(one.__name__, one(state, copy, place)) for one in PAIR_DECIDERS]
-    return tuple(Decision(name, "NO", why, place.name) for name, why in said if why is not None)
+    said = [(one.__name__, why) for one in PLACE_DECIDERS if (why := one(state, kin, place)) is not None]
+    said += [(one.__name__, why) for one in ANYWHERE if (why := one(state, copy)) is not None]
+    said += [(one.__name__, why) for one in PAIR_DECIDERS if (why := one(state, copy, place)) is not None]
+    return tuple(Decision(name, "NO", why, place.name) for name, why in said)

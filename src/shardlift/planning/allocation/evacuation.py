@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from heapq import nsmallest
 from itertools import islice
+from operator import attrgetter
 
 from shardlift.planning.allocation.chooser import Chooser
 from shardlift.planning.allocation.state import Copy, Place, State
@@ -18,6 +19,7 @@ _PASSES_MAX = 8
 _TIER_MAX = 32
 # Copies without a node that are tried each time a node comes back.
 _UNPLACED_MAX = 500
+_BY_LOAD = attrgetter("load", "number")
 
 
 @dataclass(slots=True)
@@ -37,23 +39,23 @@ def drain(
     state: State,
     chooser: Chooser,
     place: Place,
-    leaves: Callable[[Copy], bool] = lambda _copy: True,
+    leaves: Callable[[Copy], bool] | None = None,
     *,
     tiers: Sequence[Collection[Place]] = (),
 ) -> Drained:
-    """Find a new node for each copy that `leaves` the node. The node must be closed already.
+    """Find a new node for each copy that `leaves` the node, by default for all. The node must be closed already.
 
     Copies with few possible nodes come first, then large ones. If no node has room for a copy, another copy that just
     moved may go to a third node instead. `tiers`: groups of nodes to fill first, in this order, each from its least
     loaded node.
     """
     drained = Drained()
-    for copy in sorted((one for one in place.copies if leaves(one)), key=_urgency):
+    for copy in sorted(filter(leaves, place.copies), key=_urgency):
         if _expands_over_fewer(chooser, copy) and not copy.last:
             _lose(state, copy)
             drained.dropped.append(copy)
             continue
-        target = next(filter(None, (_of(tier, chooser, copy) for tier in tiers)), None) or chooser.choose(copy)
+        target = _of(tiers, chooser, copy) or chooser.choose(copy)
         if target is None:
             drained.stuck.append(copy)
         else:
@@ -70,12 +72,13 @@ def drain(
     return drained
 
 
-def _of(tier: Collection[Place], chooser: Chooser, copy: Copy) -> Place | None:
-    """The least loaded node of the tier that may take the copy; with many nodes, of the first few."""
-    if len(tier) == 1:
-        return next((place for place in tier if chooser.legal(copy, place)), None)
-    ranked = nsmallest(_TIER_MAX, tier, key=lambda place: (place.load, place.number))
-    return next((place for place in ranked if chooser.legal(copy, place)), None)
+def _of(tiers: Sequence[Collection[Place]], chooser: Chooser, copy: Copy) -> Place | None:
+    """The least loaded node of the first tier that may take the copy; with many nodes, of the first few."""
+    for tier in tiers:
+        for place in tier if len(tier) == 1 else nsmallest(_TIER_MAX, tier, key=_BY_LOAD):
+            if chooser.legal(copy, place):
+                return place
+    return None
 
 
 def _placed(state: State, chooser: Chooser, drained: Drained, copy: Copy) -> bool:
@@ -92,9 +95,10 @@ def _placed(state: State, chooser: Chooser, drained: Drained, copy: Copy) -> boo
 
 
 def _urgency(copy: Copy) -> tuple[bool, bool, int, str, int]:
-    index = copy.group.index
+    group = copy.group
+    index = group.index
     free = not (index.limit or index.kin.filters or index.kin.tiers or index.kin.mounted)
-    return free, not copy.primary, -copy.size_bytes, index.name, copy.group.shard
+    return free, group.primary is not copy, -copy.size_bytes, index.name, group.shard
 
 
 def _expands_over_fewer(chooser: Chooser, copy: Copy) -> bool:

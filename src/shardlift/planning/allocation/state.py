@@ -93,10 +93,10 @@ class Index:
     fixed: bool
     expands: tuple[int, int | None] | None
     groups: list[Group] = field(default_factory=list)
+    name: str = field(init=False)
 
-    @property
-    def name(self) -> str:
-        return self.seen.name
+    def __post_init__(self) -> None:
+        self.name = self.seen.name
 
 
 @dataclass(slots=True, eq=False)
@@ -177,7 +177,8 @@ class State:
         place.copies[copy] = None
         place.load += weight
         place.used_bytes += copy.size_bytes
-        place.peak_bytes = max(place.peak_bytes, place.used_bytes)
+        if place.used_bytes > place.peak_bytes:  # noqa: PLR1730 - `max` would take a third of this function's time
+            place.peak_bytes = place.used_bytes
         if copy.group.index.limit:
             place.of_index[copy.group.index.name] = place.of_index.get(copy.group.index.name, 0) + 1
 
@@ -344,26 +345,33 @@ def _expands(index: IndexSeen) -> tuple[int, int | None] | None:
 def _add_copies(state: State, shards: tuple[ShardCopy, ...]) -> None:
     known = [copy.size_bytes for copy in shards if copy.size_bytes is not None]
     mean = sum(known) // len(known) if known else 0
-    largest: dict[tuple[str, int], int] = {}
-    for seen in shards:
-        if seen.size_bytes is not None:
-            largest[seen.group] = max(largest.get(seen.group, 0), seen.size_bytes)
+    largest = _largest(shards) if len(known) < len(shards) else {}
     data = sum(place.holds_data for place in state.places.values()) or 1
     total = sum(known) + mean * (len(shards) - len(known))
     state.common_bytes = mean
     state.per_copy = data / len(shards) if shards else 0.0
     state.per_byte = data / total if total else 0.0
     for seen in shards:
-        group = state.groups.get(seen.group)
+        key = seen.group
+        group = state.groups.get(key)
         if group is None:
-            group = state.groups[seen.group] = Group(state.indices[seen.index], seen.shard)
+            group = state.groups[key] = Group(state.indices[seen.index], seen.shard)
             group.index.groups.append(group)
-        size = largest.get(seen.group, mean) if seen.size_bytes is None else seen.size_bytes
+        size = largest.get(key, mean) if seen.size_bytes is None else seen.size_bytes
         copy = Copy(group, size, None, started=False)
         group.copies.append(copy)
         if seen.primary:
             group.primary = copy
         _place_copy(state, copy, seen)
+
+
+def _largest(shards: tuple[ShardCopy, ...]) -> dict[tuple[str, int], int]:
+    """Return the largest known size of a copy of each shard."""
+    largest: dict[tuple[str, int], int] = {}
+    for seen in shards:
+        if seen.size_bytes is not None:
+            largest[seen.group] = max(largest.get(seen.group, 0), seen.size_bytes)
+    return largest
 
 
 def _place_copy(state: State, copy: Copy, seen: ShardCopy) -> None:
