@@ -42,6 +42,13 @@ def test_a_command_without_a_server_loads_only_the_routes_that_it_calls(fast_hom
     assert "shardlift.server.native.tasks" in loaded
     unused = {"shardlift.server.native.keys", "shardlift.server.css.upgrades", "shardlift.server.web"}
     assert loaded & (unused | {"alembic", "aiohttp", "asyncssh", "jgo", "jinja2", "prometheus_client"}) == set()
+    assert loaded & {"cryptography.x509", "httpx", "psutil", "shardlift.execution.executor"} == set()
+
+
+def test_only_a_command_that_shows_the_version_asks_git_for_it(fast_home, monkeypatch):
+    monkeypatch.setenv("SHARDLIFT_HOME", str(fast_home))
+    assert "shardlift.version" in modules_of("--version")
+    assert "shardlift.version" not in modules_of("cluster", "list", "--json") | modules_of("check", "--help")
 
 
 def test_the_log_has_what_libraries_log() -> None:

@@ -10,11 +10,10 @@ from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack, suppress
 from importlib import import_module
 from typing import Any, TypeVar
+from urllib.parse import unquote
 
-import httpx
-from fastapi import FastAPI
 from starlette.routing import Match
-from starlette.types import Receive, Scope, Send
+from starlette.types import Message, Scope
 
 from shardlift.cli.client import MEANWHILE_S
 from shardlift.cli.output import say
@@ -45,21 +44,11 @@ class InProcess:
         self._open = AsyncExitStack()
         self._work: _Work | None = None
         try:
-            self._service, self._client = self._run(self._opened())
+            self._service = self._run(self._open.enter_async_context(open_home_service(load_settings())))
+            self._app = _OnDemand(self._service)
         except BaseException:
             self.close()
             raise
-
-    async def _opened(self) -> tuple[Service, httpx.AsyncClient]:
-        settings = load_settings()
-        service = await self._open.enter_async_context(open_home_service(settings))
-        app = bare_app(service)
-        app.state.logs_errors = False
-        headers = {"X-Auth-Token": app.state.owner_token, "X-Shardlift-User": user_name()}
-        transport = httpx.ASGITransport(_OnDemand(app), client=(socket.gethostname(), 0))
-        url = f"http://{settings.host}:{settings.port}"
-        client = httpx.AsyncClient(transport=transport, base_url=url, headers=headers, timeout=None)  # noqa: S113  (the work has its own limits)
-        return service, await self._open.enter_async_context(client)
 
     def _run(self, work: Coroutine[Any, Any, T]) -> T:
         """Run the work to its end. Raise KeyboardInterrupt after Ctrl-C, also if the work ignores its cancellation.
@@ -85,18 +74,17 @@ class InProcess:
                 raise KeyboardInterrupt
 
     def send(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
-        answer = self._run(self._client.request(method, path, content=body))
-        return answer.status_code, answer.content
+        return self._run(self._app.answer(method, path, body or b""))
 
     def send_slow(self, path: str, body: bytes, meanwhile: Callable[[], None]) -> tuple[int, bytes]:
-        sent = self._runner.get_loop().create_task(self._client.post(path, content=body))
+        sent = self._runner.get_loop().create_task(self._app.answer("POST", path, body))
         try:
             while not self._run(asyncio.wait({sent}, timeout=MEANWHILE_S))[0]:
                 meanwhile()
         finally:
             if sent.cancel():  # after Ctrl-C, it undoes what it has begun
                 self._run(asyncio.wait({sent}))
-        return sent.result().status_code, sent.result().content
+        return sent.result()
 
     def sleep(self, seconds: float) -> None:
         self._run(asyncio.sleep(seconds))
@@ -124,17 +112,44 @@ class InProcess:
 
 
 class _OnDemand:
-    """Gives the app its routes when a request needs them. All of them would take more time than most commands."""
+    """The app, which gets its routes when a request needs them. All of them would take more time than most commands."""
 
-    def __init__(self, app: FastAPI) -> None:
-        self._app = app
+    def __init__(self, service: Service) -> None:
+        self._app = bare_app(service)
+        self._app.state.logs_errors = False
         self._parts = [*native.PARTS, "shardlift.emulator.faults"]
+        self._server = service.settings.host, service.settings.port
 
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        routes = self._app.router.routes
+    async def answer(self, method: str, address: str, body: bytes) -> tuple[int, bytes]:
+        """Return the status and the body. It calls the app itself, because an HTTP client is slow to import."""
+        scope, routes = self._scope(method, address, len(body)), self._app.router.routes
         while self._parts and not any(route.matches(scope)[0] is Match.FULL for route in routes):
             routes.extend(import_module(self._parts.pop(0)).router.routes)
-        await self._app(scope, receive, send)
+        request: asyncio.Queue[Message] = asyncio.Queue()  # stays empty after the body: this client never leaves
+        request.put_nowait({"type": "http.request", "body": body})
+        sent: list[Message] = []
+
+        async def send(message: Message) -> None:
+            sent.append(message)
+
+        await self._app(scope, request.get, send)
+        return sent[0]["status"], b"".join(message.get("body", b"") for message in sent)
+
+    def _scope(self, method: str, address: str, body_bytes: int) -> Scope:
+        path, _, query = address.partition("?")
+        headers = {b"x-auth-token": self._app.state.owner_token, b"x-shardlift-user": user_name()}
+        if body_bytes:
+            headers[b"content-length"] = str(body_bytes)
+        return {
+            "type": "http",
+            "method": method,
+            "path": unquote(path),
+            "raw_path": path.encode(),
+            "query_string": query.encode(),
+            "headers": [(name, value.encode("latin-1", "replace")) for name, value in headers.items()],
+            "server": self._server,
+            "client": (socket.gethostname(), 0),
+        }
 
 
 class _Work:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from pathlib import Path
 
-from shardlift import __version__
+import shardlift
 from shardlift.cli.client import Client, Document
 from shardlift.cli.forecast import print_forecast
 from shardlift.cli.output import print_findings, say, stdout
@@ -126,7 +126,7 @@ def write_report(report: Document, file: Path) -> None:
         facts=facts(report),
         size=size,
         at=f"{datetime.now(UTC):%Y-%m-%d %H:%M} UTC",
-        version=__version__,
+        version=shardlift.__version__,  # only now, because a checkout asks git for it
     )
     try:
         file.write_text(text, "utf-8")

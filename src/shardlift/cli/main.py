@@ -22,12 +22,12 @@ import typer
 from typer.core import TyperGroup
 from typer.main import get_group
 
-from shardlift import __version__
 from shardlift.cli.output import print_error, print_unexpected, say
 from shardlift.cli.session import Session
 from shardlift.errors import ShardliftError, UsageError
 
 _INTERRUPTED = 130
+_OBJECTS_FIRST, _OBJECTS_LATER = 500_000, 50_000  # new objects until the garbage collector runs
 
 # Where each command is in this folder, and its line in `shardlift --help`.
 COMMANDS = {
@@ -99,6 +99,8 @@ for _name, (_, _summary) in COMMANDS.items():
 
 def _version(asked: bool) -> None:
     if asked:
+        from shardlift import __version__  # noqa: PLC0415 - a checkout asks git for it
+
         typer.echo(f"shardlift {__version__}")
         raise typer.Exit
 
@@ -163,8 +165,12 @@ def main() -> None:
     os.umask(0o077)  # what others may read gets its mode where it is made
     if not sys.warnoptions:
         warnings.simplefilter("ignore")  # those of libraries, which are for developers; `python -W default` shows them
-    gc.set_threshold(50_000)  # imports make many objects and no garbage, and the collector took a tenth of their time
-    sys.exit(run(sys.argv[1:]))
+    # Imports make many objects and no garbage. So the first collection comes late, and a short command has none.
+    gc.set_threshold(_OBJECTS_FIRST)
+    gc.callbacks.append(lambda _phase, _info: gc.set_threshold(_OBJECTS_LATER))
+    code = run(sys.argv[1:])
+    gc.freeze()  # otherwise Python searches all objects for garbage, several times, while it ends
+    sys.exit(code)
 
 
 def _write_down(error: BaseException, session: Session) -> Path:

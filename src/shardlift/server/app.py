@@ -13,6 +13,7 @@ from starlette.middleware import Middleware
 from starlette.routing import BaseRoute
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from shardlift import __version__
 from shardlift.cache import Cache
 from shardlift.clock import Clock
 from shardlift.errors import ShardliftError
@@ -48,6 +49,7 @@ def create_app(service: Service, *, clock: Clock | None = None) -> FastAPI:
     The caller opens and closes the service.
     """
     app = bare_app(service, clock)
+    app.version = __version__  # not in `bare_app`: a checkout asks git, and commands do not need it
     app.router.routes.extend(_routes())
     install_docs(app)
     app.state.pages = Waiting(_PAGES_MAX, "pages of this person")

@@ -14,7 +14,6 @@ from fastapi.responses import Response
 from fastapi.routing import APIRoute
 from starlette.exceptions import HTTPException
 
-from shardlift import __version__
 from shardlift.clock import Clock, SystemClock
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.server.audit import CODE
@@ -57,7 +56,6 @@ def bare_app(service: Service, clock: Clock | None = None) -> FastAPI:
     """Return the app. A server adds all routes (`app.create_app`), and a command only those that it calls."""
     app = FastAPI(
         title="Shardlift",
-        version=__version__,
         description=_DESCRIPTION,
         openapi_tags=_TAGS,
         docs_url=None,  # FastAPI's own pages load scripts from other sites

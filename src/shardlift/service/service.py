@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from datetime import datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from shardlift.clock import Clock
 from shardlift.errors import (
@@ -21,9 +21,7 @@ from shardlift.errors import (
     UsageError,
 )
 from shardlift.execution.backend import Backend
-from shardlift.execution.runner import Runner
 from shardlift.home import home_id
-from shardlift.hosts import jvm
 from shardlift.hosts.activity import Activities
 from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.protocol import Hosts, Owner
@@ -90,6 +88,9 @@ from shardlift.store.sessions import SessionStore
 from shardlift.store.snapshots import SnapshotStore
 from shardlift.store.store import Store, require_free, require_idle
 
+if TYPE_CHECKING:
+    from shardlift.execution.runner import Runner
+
 _WAIT_MAX_S = 60.0
 _WISHES = {
     TaskKind.UPGRADING: "go to {image}",
@@ -148,6 +149,8 @@ class Service:
 
     def runner(self, **more: Any) -> Runner:
         """Return what runs the tasks of this service. `more`: options of `Runner`."""
+        from shardlift.execution.runner import Runner  # noqa: PLC0415 - slow to import, and most commands run no task
+
         return Runner(self.store, self.leases, backend=self.backend, settings=self.settings, clock=self.clock, **more)
 
     # projects and keys
@@ -204,6 +207,8 @@ class Service:
 
         async def create(report: Progress) -> None:
             if kind_of(request.driver).real:
+                from shardlift.hosts import jvm  # noqa: PLC0415 - slow to import, and rarely needed
+
                 await asyncio.to_thread(jvm.require, image, self.settings)
                 await self.image_files.pull(image, report)
             report.stage(f"booting {sum(group.count for group in request.groups)} nodes of {image.reference}")
