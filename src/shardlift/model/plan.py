@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
+from itertools import chain
 
 from shardlift.model.cluster import Strategy
 
@@ -176,7 +177,7 @@ class Plan:
 
     @property
     def nodes(self) -> tuple[NodePlan, ...]:
-        return tuple(node for batch in self.batches for node in batch)
+        return tuple(chain.from_iterable(self.batches))
 
     @property
     def balances_at_end(self) -> bool:

@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
 from functools import cached_property
+from itertools import groupby
+from operator import attrgetter, countOf
 
 from shardlift.model.cluster import Strategy
 from shardlift.model.image import Image
@@ -54,6 +56,10 @@ class StepStatus(StrEnum):
     SUCCESS = "SUCCESS"
     FAILED = "FAILED"
 
+
+# For loops over the 13,000 rows of a large task: Python 3.11 needs longer to find a member than to compare it.
+_RUNNING, _SUCCESS, _FAILED = StepStatus.RUNNING, StepStatus.SUCCESS, StepStatus.FAILED
+_NODE, _STATUS, _BEGIN = attrgetter("node"), attrgetter("status"), attrgetter("begin")
 
 WORK_DONE_AT = "work_done_at"
 """Key in `progress` and `evidence` of the last sub-step: since when it only waits for the task to end (ISO time)."""
@@ -165,7 +171,7 @@ class Task:
     @cached_property
     def shown_node(self) -> str | None:
         """The node to look at: one that failed, else the one being worked on, the next one, or the last one done."""
-        failed = next((row.node for row in self.steps if row.status is StepStatus.FAILED), None)
+        failed = next((row.node for row in self.steps if row.status is _FAILED), None)
         if failed is not None:
             return failed
         states, total = self._states, self.total
@@ -186,9 +192,15 @@ class Task:
             return None
         if self.at_rest and self.paused:
             return self.between_nodes or paused(self.id)
-        waits = self.between_nodes or next((waits for row in self.steps if (waits := row.waits)), None)
+        running = (row for row in self.steps if row.status is _RUNNING)
+        waits = self.between_nodes or next((waits for row in running if (waits := row.waits)), None)
         # The sub-step notices an approval only at its next look.
         return None if waits and waits.kind is WaitKind.APPROVAL and self.approved else waits
+
+    @cached_property
+    def succeeded(self) -> tuple[StepRow, ...]:
+        """Return the sub-steps that are SUCCESS."""
+        return tuple(row for row in self.steps if row.status is _SUCCESS)
 
     @cached_property
     def begun_at(self) -> datetime | None:
@@ -217,15 +229,15 @@ class Task:
     @cached_property
     def _by_node(self) -> Mapping[str, list[StepRow]]:
         found: dict[str, list[StepRow]] = defaultdict(list)
-        for row in self.steps:
-            found[row.node].append(row)
+        for node, rows in groupby(self.steps, _NODE):
+            found[node] += rows
         return found
 
     @cached_property
     def _states(self) -> Mapping[str, tuple[bool, bool]]:
         """By node: whether all rows are SUCCESS, and whether any has begun."""
         return {
-            node: (all(row.status is StepStatus.SUCCESS for row in rows), any(row.begin for row in rows))
+            node: (countOf(map(_STATUS, rows), _SUCCESS) == len(rows), any(map(_BEGIN, rows)))
             for node, rows in self._by_node.items()
         }
 

@@ -18,6 +18,8 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
+from itertools import chain
+from operator import attrgetter, countOf
 from statistics import fmean
 
 from shardlift.model.plan import NodePlan
@@ -40,6 +42,8 @@ _PRIOR_DEVIATION = 0.5
 # For independent nodes, 1.28 standard deviations would cover four of five cases. But later nodes hold more copies than
 # earlier ones. This factor holds in simulated upgrades.
 _FOUR_OF_FIVE = 1.64
+_SUB_STEPS = len(SubStep)
+_STATUS, _PROGRESS = attrgetter("status"), attrgetter("progress")
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +79,25 @@ class _Part:
 
 
 @dataclass(frozen=True, slots=True)
+class _Left:
+    """The sum of some parts, and the order of each."""
+
+    left_s: float
+    variance: float
+    overdue_s: float
+    orders: tuple[int, ...]
+
+    @classmethod
+    def of(cls, parts: Sequence[_Part]) -> _Left:
+        return cls(
+            sum(part.left_s for part in parts),
+            sum(part.deviation_s**2 for part in parts),
+            sum(part.overdue_s for part in parts),
+            tuple(part.order for part in parts),
+        )
+
+
+@dataclass(frozen=True, slots=True)
 class _Paces:
     """Seconds of an evacuation for each byte of work, and for each copy. None: not measured yet."""
 
@@ -92,42 +115,65 @@ def eta(task: Task, now: datetime) -> Eta | None:
         return Eta(0.0, 0.0, 0.0)
     if not task.steps:
         return None
-    took = _measured(task)
-    paces = _Paces(_seconds_per(_work_moved, task.steps), _seconds_per(_copies_moved, task.steps))
+    took, drains = _measured(task), _drains(task)
+    paces = _Paces(_seconds_per(_work_moved, drains), _seconds_per(_copies_moved, drains))
     balancing, batches = _final_balancing(task, took.get(_DRAIN), paces, now), _left_of_batches(task, took, paces, now)
     if balancing is None or batches is None:
         return None
-    known = [balancing, *(part for parts in batches for part in parts)]
-    left_s = sum(part.left_s for part in known)
-    variance = sum(part.deviation_s**2 for part in known)
+    known = [_Left.of([balancing]), *batches]
+    left_s = sum(some.left_s for some in known)
+    variance = sum(some.variance for some in known)
     # An error of the mean repeats on every remaining node.
-    for order, count in Counter(part.order for part in known if part.order in took).items():
-        variance += (count * took[order].deviation_s) ** 2 / took[order].count
+    for order, count in Counter(chain.from_iterable(some.orders for some in known)).items():
+        if order in took:
+            variance += (count * took[order].deviation_s) ** 2 / took[order].count
     off_s = _FOUR_OF_FIVE * math.sqrt(variance)
-    overdue_s = sum(part.overdue_s for part in known)
+    overdue_s = sum(some.overdue_s for some in known)
     held_s = max((task.hold_until - now).total_seconds(), 0.0) if task.hold_until else 0.0
     # A sub-step that is overdue may take as long again.
     low_s, high_s = max(left_s - off_s, 0.0), left_s + off_s + overdue_s
-    batches_s = tuple(sum(part.left_s for part in parts) for parts in batches)
-    return Eta(held_s + left_s, held_s + low_s, held_s + high_s, batches_s)
+    return Eta(held_s + left_s, held_s + low_s, held_s + high_s, tuple(some.left_s for some in batches))
 
 
-def _left_of_batches(task: Task, took: Mapping[int, _Took], paces: _Paces, now: datetime) -> list[list[_Part]] | None:
-    """Return the remaining work of each batch. None if any of it is unknown."""
-    batches = []
-    for batch in task.plan.batches:
-        parts: list[_Part] = []
-        at_once: dict[int, list[_Part]] = defaultdict(list)
-        for plan in batch:
-            for row in task.steps_of(plan.name):
-                if row.status is StepStatus.SUCCESS or row.work_done:
-                    continue
-                for part in _parts(_without_people(row), plan, took, paces, now):
-                    if part is None:
-                        return None
-                    (at_once[row.order] if row.order in AT_ONCE else parts).append(part)
-        batches.append([*parts, *(max(some, key=lambda part: part.left_s) for some in at_once.values())])
+def _left_of_batches(task: Task, took: Mapping[int, _Took], paces: _Paces, now: datetime) -> list[_Left] | None:
+    """Return the remaining work of each batch. None if any of it is unknown.
+
+    Of a thousand batches, nearly all are done or look like another one. Those that look alike are computed once.
+    """
+    batches, completed = [], set(task.completed)
+    alike: dict[object, _Left] = {}
+    for number, batch in enumerate(task.plan.batches):
+        nodes = [(plan, task.steps_of(plan.name)) for plan in batch if plan.name not in completed]
+        key = tuple(_shape(plan, rows) or number for plan, rows in nodes)
+        left = alike.get(key) or _left_of_batch(nodes, took, paces, now)
+        if left is None:
+            return None
+        alike[key] = left
+        batches.append(left)
     return batches
+
+
+def _shape(plan: NodePlan, rows: Sequence[StepRow]) -> object:
+    """Return all that `_parts` reads of a node that has not begun. None for any other node."""
+    if any(map(_PROGRESS, rows)) or countOf(map(_STATUS, rows), StepStatus.WAITING) != _SUB_STEPS:
+        return None
+    return plan.raises_spare, plan.takes_over, plan.empties_spare, plan.stands_in, plan.leaving
+
+
+def _left_of_batch(
+    nodes: Iterable[tuple[NodePlan, Sequence[StepRow]]], took: Mapping[int, _Took], paces: _Paces, now: datetime
+) -> _Left | None:
+    parts: list[_Part] = []
+    at_once: dict[int, list[_Part]] = defaultdict(list)
+    for plan, rows in nodes:
+        for row in rows:
+            if row.status is StepStatus.SUCCESS or row.work_done:
+                continue
+            for part in _parts(_without_people(row), plan, took, paces, now):
+                if part is None:
+                    return None
+                (at_once[row.order] if row.order in AT_ONCE else parts).append(part)
+    return _Left.of([*parts, *(max(some, key=lambda part: part.left_s) for some in at_once.values())])
 
 
 def _without_people(row: StepRow) -> StepRow:
@@ -219,8 +265,7 @@ def _balancing_takes(task: Task, drain: _Took, paces: _Paces) -> tuple[float, fl
     """Return mean and deviation in seconds, at the speed of evacuations or the recovery limit, if that is lower."""
     if paces.work_s is None:
         return drain.mean_s, drain.deviation_s
-    drains = (row for row in task.steps if row.order == _DRAIN and row.status is StepStatus.SUCCESS)
-    limits = (row.evidence.get("recovery_limit_before_bytes_per_s") for row in drains)
+    limits = (row.evidence.get("recovery_limit_before_bytes_per_s") for row in _drains(task))
     byte_s = max([paces.work_s, *(1 / limit for limit in limits if isinstance(limit, int) and limit > 0)])
     balancing = task.plan.balancing
     if balancing is None:
@@ -240,8 +285,8 @@ def _measured(task: Task) -> Mapping[int, _Took]:
     firsts = {node.name for node in task.plan.nodes if node.raises_spare}
     clean: dict[int, list[float]] = defaultdict(list)
     other: dict[int, list[float]] = defaultdict(list)
-    for row in task.steps:
-        if row.status is not StepStatus.SUCCESS or row.begin is None or row.end is None:
+    for row in task.succeeded:
+        if row.begin is None or row.end is None:
             continue
         if row.attempts > 1 and task.execute_times > 1:
             continue
@@ -258,7 +303,10 @@ def _spent_s(row: StepRow) -> float:
     """Return the seconds of the sub-step itself, without the boot of a spare node or the wait for leases."""
     assert row.begin is not None, "it has ended"
     assert row.end is not None, "it has ended"
-    return max((row.end - row.begin).total_seconds() - _spare_boot_s(row) - _lease_wait_s(row), 0.0)
+    spent_s = (row.end - row.begin).total_seconds()
+    if row.order in (_DRAIN, _HOLD):
+        spent_s -= _spare_boot_s(row) + _lease_wait_s(row)
+    return max(spent_s, 0.0)
 
 
 def _spare_boot_s(row: StepRow) -> float:
@@ -277,11 +325,16 @@ def _took(seen: Sequence[float]) -> _Took:
     return _Took(mean_s, math.sqrt(off / len(seen)), len(seen))
 
 
-def _seconds_per(moved: Callable[[StepRow], int], rows: Iterable[StepRow]) -> float | None:
+def _drains(task: Task) -> list[StepRow]:
+    """Return the finished evacuations."""
+    return [row for row in task.succeeded if row.order == _DRAIN]
+
+
+def _seconds_per(moved: Callable[[StepRow], int], drains: Iterable[StepRow]) -> float | None:
     """Return the seconds per unit that `moved` counts, over finished evacuations. None: they have moved nothing."""
     amount, spent_s = 0, 0.0
-    for row in rows:
-        if row.order == _DRAIN and row.status is StepStatus.SUCCESS and (some := moved(row)) > 0:
+    for row in drains:
+        if (some := moved(row)) > 0:
             amount += some
             spent_s += _spent_s(row)
     return spent_s / amount if amount else None

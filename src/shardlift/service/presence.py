@@ -14,7 +14,7 @@ from shardlift.errors import EngineError, ShardliftError
 from shardlift.execution.backend import Backend
 from shardlift.hosts.at_once import on_each
 from shardlift.hosts.kinds import kind_of
-from shardlift.model import Cluster, ClusterStatus, Node, NodeSeen, StepStatus, SubStep, Task
+from shardlift.model import Cluster, ClusterStatus, Node, NodeSeen, SubStep, Task
 
 _FRESH_S = 1.0
 _REST, _REST_MAX_S = 20, 10.0  # for each second of reading, this many pass before the next one
@@ -122,4 +122,4 @@ def _stage(task: Task | None) -> object:
     """Return a value that changes when the task begins or ends, and when a node has stopped or is back."""
     if task is None:
         return None
-    return task.id, task.status, sum(row.order in _TURNS and row.status is StepStatus.SUCCESS for row in task.steps)
+    return task.id, task.status, sum(row.order in _TURNS for row in task.succeeded)

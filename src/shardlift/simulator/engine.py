@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager
+from functools import lru_cache
 
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
@@ -25,6 +26,7 @@ from shardlift.model import (
     RetainedCopy,
     ShardCopy,
     SnapshotSeen,
+    Version,
     VotingSeen,
 )
 from shardlift.simulator import membership, movement, snapshots
@@ -39,6 +41,7 @@ _NO_MASTER = 503
 _NOT_FOUND = 400
 _CALL_S = 0.01
 _FIRST_VOTING = 7
+_MEMBERS_KEPT = 4096
 _READY = Readiness(deprecations=(), old_security=False)  # simulated clusters have no templates, files or clients
 _WATERMARKS = {"low": "85%", "high": "90%", "flood_stage": "95%"}
 
@@ -342,29 +345,57 @@ def _members(world: World) -> tuple[NodeSeen, ...]:
 
 
 def _member(world: World, node: SimNode) -> NodeSeen:
-    return NodeSeen(
-        name=node.name,
-        id=node.node_id,
-        ephemeral_id=node.ephemeral_id,
-        address=f"{node.address}:9300",
-        engine=node.engine,
-        version=node.version,
-        roles=node.roles,
-        attributes={"zone": node.zone},
-        plugins=(),
+    return _seen(
+        (node.name, node.node_id, node.ephemeral_id, node.address, node.zone),
+        node.engine,
+        node.version,
+        node.roles,
         started_at_ms=node.started_at_ms,
-        disk_total_bytes=node.disk_bytes,
-        disk_available_bytes=max(node.disk_bytes - world.used_bytes(node), 0),
+        disk_bytes=node.disk_bytes,
+        used_bytes=world.used_bytes(node),
+        load_1m=node.load_1m,
+        writes=node.writes,
+    )
+
+
+@lru_cache(maxsize=_MEMBERS_KEPT)
+def _seen(
+    names: tuple[str, str, str, str, str],
+    engine: EngineKind,
+    version: Version,
+    roles: frozenset[str],
+    *,
+    started_at_ms: int | None,
+    disk_bytes: int,
+    used_bytes: int,
+    load_1m: float,
+    writes: int,
+) -> NodeSeen:
+    """Return a member. Between two looks at a thousand nodes, nearly all stay the same."""
+    name, node_id, ephemeral_id, address, zone = names
+    return NodeSeen(
+        name=name,
+        id=node_id,
+        ephemeral_id=ephemeral_id,
+        address=f"{address}:9300",
+        engine=engine,
+        version=version,
+        roles=roles,
+        attributes={"zone": zone},
+        plugins=(),
+        started_at_ms=started_at_ms,
+        disk_total_bytes=disk_bytes,
+        disk_available_bytes=max(disk_bytes - used_bytes, 0),
         heap_used_percent=40,
         cpu_percent=5,
-        load_1m=node.load_1m,
+        load_1m=load_1m,
         processors=2,
         search_queue=0,
         write_queue=0,
         search_total=0,
         search_time_ms=0,
-        write_total=node.writes,
-        write_time_ms=node.writes,
+        write_total=writes,
+        write_time_ms=writes,
         rejected_total=0,
     )
 

@@ -6,11 +6,11 @@ import json
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime
-from functools import cache
+from functools import cache, lru_cache
 from typing import Any, TypeVar
 
 from pydantic import TypeAdapter
-from sqlalchemy import Row, Table
+from sqlalchemy import Column, Row, Select, Table, Text, cast, select
 
 from shardlift.model import Cluster, Node, Plan, Policy, StepRow, Task, Version, Wait, Window
 
@@ -18,6 +18,7 @@ T = TypeVar("T")
 
 # Fields of plans, and their names in homes of earlier versions.
 _RENAMED = {"rescued": "moves_last_copies", "settling": "balancing", "settling_max_s": "balancing_max_s"}
+_NODES_KEPT = 4096
 
 
 @cache
@@ -48,14 +49,25 @@ def to_json(value: object) -> str:
     return _adapter(kind).dump_json(value).decode()
 
 
+def with_text_of(column: Column[Any]) -> Select[Any]:
+    """Select whole rows, with this JSON column as its text. So only those readers parse it that do not know it yet."""
+    return select(*(cast(one, Text).label(one.name) if one is column else one for one in column.table.columns))
+
+
+@lru_cache(maxsize=_NODES_KEPT)
+def node_from(row: Row[Any]) -> Node:
+    """Return the node of a row with the text of its roles. Clients poll clusters whose rows rarely change."""
+    return from_row(Node, row, roles=json.loads(row.roles))
+
+
 def cluster_from(row: Row[Any], nodes: Iterable[Node], busy_with: str | None) -> Cluster:
     version, snapshots = Version.parse(row.version), row.snapshot_settings or {}
     return from_row(Cluster, row, version=version, nodes=tuple(nodes), busy_with=busy_with, snapshots=snapshots)
 
 
 def task_from(row: Row[Any], steps: tuple[StepRow, ...], plan: Plan | None = None) -> Task:
-    """Return the task. `plan`: its plan, if the caller has read it before."""
-    plan = plan or plan_from(row.plan)
+    """Return the task of a row with the text of its plan. `plan`: its plan, if the caller has read it before."""
+    plan = plan or plan_from(json.loads(row.plan))
     policy, waits = policy_from(row.policy), wait_from(row.waiting_for, row.hold_until)
     return replace(from_row(Task, row, plan=plan, policy=policy, between_nodes=waits), steps=steps)
 

@@ -27,12 +27,13 @@ from shardlift.model import (
 from shardlift.printed import command
 from shardlift.store.codec import (
     cluster_from,
-    from_row,
+    node_from,
     plan_to_json,
     policy_from,
     policy_to_json,
     spare_from,
     to_row,
+    with_text_of,
 )
 from shardlift.store.database import Database
 from shardlift.store.history import give_space_back
@@ -40,6 +41,7 @@ from shardlift.store.leases import SPARE, TURNS, turn_time
 from shardlift.store.tables import cluster, node, project, route, setting_change, step, task
 from shardlift.store.task_reader import TaskReader, whole
 
+_TASKS, _NODES = with_text_of(task.c.plan), with_text_of(node.c.roles)
 # An upgrade changes the image, and a newer task of the same kind has done the same work.
 _LATER = task.alias()
 _NEWER = (
@@ -218,7 +220,7 @@ class Store:
             where.append(task.c.kind == str(kind))
         async with self.database.read() as connection:
             total = await connection.scalar(select(func.count()).select_from(task).where(*where))
-            query = select(task).where(*where).order_by(task.c.sequence.desc()).offset(start - 1).limit(limit)
+            query = _TASKS.where(*where).order_by(task.c.sequence.desc()).offset(start - 1).limit(limit)
             rows = (await connection.execute(query)).all()
             return total or 0, await self._reader.of_rows(connection, rows)
 
@@ -255,13 +257,13 @@ class Store:
 
     async def running_tasks(self, cluster_id: str) -> tuple[Task, ...]:
         """Return the running tasks. The schema allows at most one. An executor acts on it, so none is from memory."""
-        query = select(task).where(task.c.cluster_id == cluster_id, task.c.status == str(TaskStatus.RUNNING))
+        query = _TASKS.where(task.c.cluster_id == cluster_id, task.c.status == str(TaskStatus.RUNNING))
         async with self.database.read() as connection:
             return await whole(connection, (await connection.execute(query)).all())
 
     async def _selected(self, *where: ColumnElement[bool], brief: bool = False) -> tuple[Task, ...]:
         async with self.database.read() as connection:
-            rows = (await connection.execute(select(task).where(*where))).all()
+            rows = (await connection.execute(_TASKS.where(*where))).all()
             return await self._reader.of_rows(connection, rows, brief=brief)
 
     async def task(self, task_id: str, project_id: str | None = None) -> Task:
@@ -426,8 +428,8 @@ def busy(cluster_id: str) -> BusyError:
 async def _with_nodes(connection: AsyncConnection, rows: Sequence[Row[Any]]) -> tuple[Cluster, ...]:
     ids = [row.id for row in rows]
     members: dict[str, list[Node]] = defaultdict(list)
-    for row in await connection.execute(select(node).where(node.c.cluster_id.in_(ids)).order_by(node.c.position)):
-        members[row.cluster_id].append(from_row(Node, row))
+    for row in await connection.execute(_NODES.where(node.c.cluster_id.in_(ids)).order_by(node.c.position)):
+        members[row.cluster_id].append(node_from(row))
     running = select(task.c.cluster_id, task.c.kind).where(
         task.c.cluster_id.in_(ids), task.c.status == str(TaskStatus.RUNNING)
     )

@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import TYPE_CHECKING, Annotated
 
 from fastapi import APIRouter, Depends
@@ -28,6 +29,7 @@ router = APIRouter(prefix="/v1.0/{project_id}", tags=["CSS"])
 
 _FAILED = (TaskStatus.FAILED, TaskStatus.PARTIAL_FAILED)
 _FAILURES = {TaskKind.REBOOTING: "CSS.6002", TaskKind.REPLACING: "CSS.6004"}  # CSS has none for the other kinds
+_INSTANCES_KEPT = 4096
 
 
 class Datastore(CssDocument):
@@ -131,6 +133,7 @@ def cluster_detail(
 ) -> ClusterDetail:
     """Return the cluster. `task` is its newest one."""
     busy, subversion = cluster.busy_with, image.display_name if image else ""
+    urls = [node.url for node in cluster.nodes]
     return ClusterDetail(
         id=cluster.id,
         name=cluster.name,
@@ -139,11 +142,11 @@ def cluster_detail(
         action_progress={busy: f"{_percent(task)}%"} if busy else {},  # clients compare it with `{}`
         failed_reason=_failed_reason(cluster, task, seen),
         datastore=Datastore(type=cluster.engine, version=str(cluster.version), sub_version=subversion),
-        instances=[_instance(cluster, node, task, seen) for node in cluster.nodes],
-        endpoint=",".join(node.url.partition("://")[2] for node in cluster.nodes),
+        instances=_instances(cluster, task, seen),
+        endpoint=",".join(url.partition("://")[2] for url in urls),
         created=css_time(cluster.created_at),
         updated=css_time(cluster.updated_at),
-        https_enable=any(node.url.startswith("https:") for node in cluster.nodes),
+        https_enable=any(url.startswith("https:") for url in urls),
         authority_enable=logs_in,
         backup_available=cluster.snapshots.enabled,
     )
@@ -165,14 +168,22 @@ def _failed_reason(cluster: Cluster, task: Task | None, seen: Presence) -> Faile
     return FailedReason(error_msg=lacks[0]) if lacks else None
 
 
-def _instance(cluster: Cluster, node: Node, task: Task | None, seen: Presence) -> Instance:
+def _instances(cluster: Cluster, task: Task | None, seen: Presence) -> list[Instance]:
     made = f"heap-{cluster.heap_mib}m" if kind_of(cluster.driver).owned else "adopted"
-    size_bytes = seen.disk_bytes.get(node.name, 0)
+    return [
+        _instance(node, _instance_status(cluster, node, task, seen), made, seen.disk_bytes.get(node.name, 0))
+        for node in cluster.nodes
+    ]
+
+
+@lru_cache(maxsize=_INSTANCES_KEPT)
+def _instance(node: Node, status: ClusterStatus, made: str, size_bytes: int) -> Instance:
+    """Return a node, which answers share. Between two polls of a thousand nodes, nearly all stay the same."""
     return Instance(
         id=node.id,
         name=node.name,
         type=node.instance_type,
-        status=_instance_status(cluster, node, task, seen),
+        status=status,
         az_code=node.zone,
         ip=node.address,
         spec_code=f"{node.instance_type}.{made}",
@@ -198,5 +209,4 @@ def _percent(task: Task | None) -> int:
         return 0
     if task.status is TaskStatus.SUCCESS:  # a moment ago
         return 100
-    done = sum(row.status is StepStatus.SUCCESS for row in task.steps)
-    return 100 * done // (len(SubStep) * len(task.total))
+    return 100 * len(task.succeeded) // (len(SubStep) * len(task.total))
