@@ -22,7 +22,7 @@ from fastapi.responses import StreamingResponse
 from structlog.testing import capture_logs
 
 from shardlift.model import Simulation, TaskStatus
-from shardlift.server.connections import connections_max, raise_descriptor_limit
+from shardlift.server.connections import connections_max, listen, raise_descriptor_limit
 from shardlift.server.http_server import LimitedHttp
 from shardlift.service.requests import UpgradeRequest
 from shardlift.settings import Settings
@@ -190,6 +190,13 @@ def test_few_requests_can_wait_behind_another_on_one_connection(pages: Pages) ->
     with served(pages.app) as url, closing(connect(url, slow + GET * 1000)) as connection:
         assert connection.recv(1 << 16).startswith(b"HTTP/1.1 400")
         pages.released.set()
+
+
+def test_a_connection_sends_each_part_of_an_answer_at_once() -> None:
+    with listen(Settings(host="127.0.0.1", port=0)) as listener, socket.create_connection(listener.getsockname()):
+        accepted, _ = listener.accept()
+        with accepted:
+            assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
 
 def test_a_client_may_pause_between_two_requests_on_one_connection(pages: Pages) -> None:

@@ -46,7 +46,7 @@ _log = structlog.get_logger(__name__)
 def listen(settings: Settings) -> socket.socket:
     """Return a socket that listens on the configured address. Raises UsageError."""
     try:
-        return socket.create_server((settings.host, settings.port), backlog=_BACKLOG)
+        listener = socket.create_server((settings.host, settings.port), backlog=_BACKLOG)
     except OSError as error:
         raise UsageError(
             f"cannot listen on {settings.host} port {settings.port}: {error.strerror}",
@@ -54,6 +54,10 @@ def listen(settings: Settings) -> socket.socket:
             value=settings.port,
             remedy="choose another port, 0 for any free one",
         ) from None
+    # Connections inherit this. uvloop sets it by itself, but with asyncio's loop each body would wait 40 ms for the
+    # client to acknowledge the head.
+    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return listener
 
 
 def raise_descriptor_limit() -> None:
