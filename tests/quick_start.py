@@ -19,9 +19,13 @@ FORKS = multiprocessing.get_context("forkserver")
 FORKS.set_forkserver_preload(
     [
         "tests.engine.crashing_serve",
+        "aiosqlite",
+        "alembic.command",
+        "shardlift.cli.application",
         "shardlift.cli.clusters",
         "shardlift.cli.page",
         "shardlift.cli.serve",
+        "shardlift.cli.tasks",
         "shardlift.cli.upgrades",
         "shardlift.simulator.backend",
     ]

@@ -292,6 +292,7 @@ def serving(cluster: RestCluster) -> Iterator[str]:
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
+        disable_nagle_algorithm = True  # otherwise each body waits 40 ms for the client
 
         def do_GET(self) -> None:
             self.send(*cluster.answer(self.path))

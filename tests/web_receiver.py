@@ -30,7 +30,7 @@ class Receiver(BaseHTTPRequestHandler):
 @contextmanager
 def running(server: socketserver.BaseServer) -> Iterator[None]:
     """Run any server in a thread until the end of the block."""
-    threading.Thread(target=server.serve_forever, daemon=True).start()
+    threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
     try:
         yield
     finally:

@@ -105,6 +105,7 @@ class FakeCluster:
 
 class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True  # otherwise each body waits 40 ms for the client
     cluster: FakeCluster
     node: int
 

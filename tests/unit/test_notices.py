@@ -102,7 +102,7 @@ async def test_a_new_message_ends_the_storage_of_old_ones(fast_home: Path, recei
 async def test_slack_and_mail_get_the_sentence(fast_home: Path, receiver: str) -> None:
     Receiver.answers, MailServer.got = [], []
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), MailServer) as mail:
-        threading.Thread(target=mail.serve_forever, daemon=True).start()
+        threading.Thread(target=mail.serve_forever, args=(0.01,), daemon=True).start()
         smtp = f"smtp://127.0.0.1:{mail.server_address[1]}"
         settings: dict[str, Any] = {"notify_url": receiver, "notify_format": "slack", "smtp_url": smtp}
         async with open_api(fast_home, notify_mail="ann@example.com, bob@example.com", **settings) as api:
