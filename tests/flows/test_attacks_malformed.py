@@ -65,8 +65,11 @@ RAW: dict[str, bytes] = {
 def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Live]:
     home = tmp_path_factory.mktemp("malformed")
     limits = {"SHARDLIFT_KEY_RATE_PER_S": "0", "SHARDLIFT_REFUSED_RATE_PER_S": "0"}
-    with upgrading(Path(home), descriptors=1024, speed=30, **limits) as ready:
-        yield ready
+    with socket.socket() as closed:  # a proxy that refuses, so that no call reaches a real Maven repository
+        closed.bind(("127.0.0.1", 0))
+        proxy = {"https_proxy": f"http://127.0.0.1:{closed.getsockname()[1]}", "no_proxy": ""}
+        with upgrading(Path(home), descriptors=1024, speed=30, **limits, **proxy) as ready:
+            yield ready
 
 
 def operations() -> list[tuple[str, str, dict[str, Any]]]:
@@ -140,6 +143,8 @@ def send(client: httpx.Client, attack: str, request: httpx.Request) -> list[str]
     except httpx.TimeoutException:
         return [f"{attack}: no answer"]
     except httpx.TransportError:
+        return []
+    if answer.status_code == 502 and "the Maven repository lists no release" in answer.text:
         return []
     return [f"{attack}: {answer.status_code}"] if answer.status_code >= 500 else []
 

@@ -78,7 +78,7 @@ async def add_image(caller: Owner) -> StoredImageDocument:
 
 @router.post("/refresh", summary="Looks for new releases")
 async def refresh_images(caller: Administrator) -> NewReleases:
-    """Only for administrators. Asks the Maven repository, and changes nothing. 500 if it does not answer."""
+    """Only for administrators. Asks the Maven repository, and changes nothing. 502 if it does not answer."""
     return NewReleases(releases=list(await caller.service.image_files.newer(caller.service.backend.images())))
 
 
