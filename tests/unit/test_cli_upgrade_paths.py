@@ -55,6 +55,8 @@ def test_an_upgrade_path_starts_only_when_a_person_approves_it(books) -> None:
     assert "hop 1 of 3 to opensearch:3.4.0, RUNNING" in books("cluster", "show", "books")[1]
 
     assert books("upgrade", "books", "--to", "opensearch:3.4.0", "--yes")[0] == 5
+    assert books("upgrade", "books", "--to", "opensearch:3.4.0")[0] == 5, "it offers no path on a busy cluster"
+    assert books("restart", "books", "--check")[0] == 5
     assert books("route", "abort", "books", "--json")[1]["status"] == "ABORTED"
     assert books("task", "show", task["task_id"], "--json")[1]["aborting"] is True
     assert books("route", "resume", "books")[0] == 3

@@ -103,8 +103,9 @@ class UpgradePaths:
         return found
 
     async def plan(self, cluster: Cluster, request: UpgradeRequest, via: Sequence[str] = ()) -> UpgradePathReport:
-        """Check each hop of the upgrade path. Changes nothing. Raises as `way` does."""
+        """Check each hop of the upgrade path. Changes nothing. Raises as `way` does, and BusyError during a task."""
         images = self.way(cluster, request, via)
+        require_free(cluster)
         intent = replace(upgrade_intent(cluster, request), rehearse=False)  # each hop has its own, when it begins
         check, rule_input = await look(self._backend, self._clock, cluster, images[0], intent)
         planned = plan_hops((cluster.engine, cluster.version), images, rule_input.seen.indices)

@@ -21,7 +21,6 @@ from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.audit import ACCEPTED, current_act
 from shardlift.service.operations import Progress
 from shardlift.service.sessions import Role
-from shardlift.store.store import require_free
 
 router = APIRouter()
 
@@ -65,7 +64,6 @@ async def check_group(visit: Visit) -> Response:
     async def check(cluster: Cluster, progress: Progress) -> None:
         async with turns:
             try:
-                require_free(cluster)
                 hops = await checked(service, cluster, request_of(service, cluster, form_of(cluster, visit.form)))
                 blocks, to_mind, to_know = sorted_out(cluster, (one for hop in hops for one in hop.check.findings))
                 result.clusters.append(Checked(cluster, tuple(blocks), tuple(to_mind), len(to_know)))

@@ -23,7 +23,6 @@ from shardlift.server.web.views.nodes import planned
 from shardlift.server.web.visitors import Visit, Visitor
 from shardlift.service.requests import MigrateRequest, Move, ReplaceRequest, RestartRequest
 from shardlift.service.sessions import Role
-from shardlift.store.store import require_free
 
 router = APIRouter()
 
@@ -63,7 +62,6 @@ async def _page(visit: Visitor, cluster: Cluster, kind: Kind, form: Form, *, che
     values: Mapping[str, Any] = {"lead": None}
     try:
         if check and not form.errors:
-            require_free(cluster)  # otherwise the rules would blame the changes of our own task
             report = await service.check_move(_request(visit, cluster, kind, form))
             node_s = await standings.usual_restart_s(service, cluster)
             values = {
