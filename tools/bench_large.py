@@ -6,14 +6,15 @@ import argparse
 import json
 import os
 import resource
+import signal
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, nullcontext
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from statistics import median
+from statistics import median, stdev
 from threading import Event, Thread
 from typing import Any
 
@@ -63,26 +64,37 @@ def show(home: Path, nodes: int) -> float:
 
 
 @contextmanager
-def watched(home: Path, task: dict[str, Any], login: dict[str, str]) -> Iterator[None]:
-    """Let a person follow the task, and a CSS client ask for the upgrade and the cluster each second."""
-    over, url = Event(), f"{login['url']}/v1.0/{login['project_id']}/clusters/{task['cluster_id']}"
+def watchers(home: Path, task: dict[str, Any], login: dict[str, str]) -> Iterator[Callable[[bool], None]]:
+    """Let a person follow the task, and a CSS client ask for the upgrade and the cluster each second.
+
+    Yield a switch for both. The speed of a machine drifts, so only short turns can be compared.
+    """
+    over, on, url = Event(), Event(), f"{login['url']}/v1.0/{login['project_id']}/clusters/{task['cluster_id']}"
 
     def poll() -> None:
         with httpx.Client(headers={"X-Auth-Token": login["token"]}, timeout=600) as client:
             while not over.wait(_POLL_S):
-                client.get(f"{url}/upgrade/detail").raise_for_status()
-                client.get(url).raise_for_status()
+                for path in ("/upgrade/detail", "") if on.is_set() else ():
+                    client.get(f"{url}{path}").raise_for_status()
+
+    def switch(looks: bool) -> None:
+        (on.set if looks else on.clear)()
+        person.send_signal(signal.SIGCONT if looks else signal.SIGSTOP)
 
     polling = Thread(target=poll)
-    polling.start()
-    with running(home, "task", "watch", task["task_id"]):
-        yield
-    over.set()
-    polling.join()
+    with running(home, "task", "watch", task["task_id"]) as person:
+        polling.start()
+        try:
+            time.sleep(5)  # the command has started, and has read the whole task once
+            yield switch
+        finally:
+            person.send_signal(signal.SIGCONT)
+            over.set()
+            polling.join()
 
 
 def upgrade(home: Path, nodes: int, seconds: float, rounds: int) -> None:
-    """Count the sub-steps of one upgrade in turns: while nobody looks, and while they do."""
+    """Count the nodes of one upgrade in turns: while nobody looks, and while they do."""
     shape = ("--driver", "sim", "--image", "opensearch:2.19.4", "--zones", "a,b,c", "--speed", "10000")
     ask(home, "cluster", "create", "large", "--roles", f"data={nodes - 3},master=3", *shape)
     with ExitStack() as stack:
@@ -97,24 +109,40 @@ def upgrade(home: Path, nodes: int, seconds: float, rounds: int) -> None:
             found = client.get(f"{login['url']}/api/v1/tasks/{task['task_id']}", params=asked).raise_for_status().json()
             return found["nodes_completed"], time.monotonic(), sum(server.cpu_times()[:2])
 
+        switch, ratios = stack.enter_context(watchers(home, task, login)), []
         sums = {False: [0.0] * 3, True: [0.0] * 3}
-        for looks in (False, True, True, False) * rounds:
-            with watched(home, task, login) if looks else nullcontext():
-                time.sleep(5)  # the command has started, and has read the whole task once
+        for _ in range(rounds):
+            turns = {False: [0.0] * 3, True: [0.0] * 3}
+            for looks in (False, True, True, False):
+                switch(looks)
                 before = now()
                 time.sleep(seconds)
-                sums[looks] = [so_far + new - old for so_far, new, old in zip(sums[looks], now(), before, strict=True)]
+                turns[looks] = [was + new - old for was, new, old in zip(turns[looks], now(), before, strict=True)]
+            if now()[0] >= nodes:
+                break
+            ratios.append(_slower(turns))
+            sums = {looks: [a + b for a, b in zip(sums[looks], turns[looks], strict=True)] for looks in sums}
+    if len(ratios) < 2:  # noqa: PLR2004  (a spread needs two)
+        sys.exit("the upgrade ended before two rounds: use more --nodes or fewer --seconds")
     for looks, (done, wall_s, cpu_s) in sums.items():
         each = f"{wall_s / done:.2f} s, and {cpu_s / done:.2f} s of the server's CPU"
         print(f"{nodes:,} nodes, {'watched' if looks else 'unwatched'}: {done:.0f} nodes, each in {each}")
-    print(f"watched beside unwatched: {sums[True][1] / sums[True][0] / (sums[False][1] / sums[False][0]):.2f}")
+    error = stdev(ratios) / len(ratios) ** 0.5
+    print(
+        f"watched beside unwatched: {_slower(sums):.2f}, with a standard error of {error:.2f} in {len(ratios)} rounds"
+    )
+
+
+def _slower(sums: Mapping[bool, Sequence[float]]) -> float:
+    """Return the time of a node while they look, beside that while nobody does."""
+    return sums[True][1] / sums[True][0] / (sums[False][1] / sums[False][0])
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--nodes", type=int, default=1000)
-    parser.add_argument("--seconds", type=float, default=30, help="of each turn")
-    parser.add_argument("--rounds", type=int, default=1, help="of four turns")
+    parser.add_argument("--seconds", type=float, default=3, help="of each turn")
+    parser.add_argument("--rounds", type=int, default=20, help="of four turns")
     given = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         few, many = (show(Path(folder), nodes) for nodes in (given.nodes // 10, given.nodes))
