@@ -1,6 +1,7 @@
 """The host agent refuses every argument that is not plain, and `HostAgent` finds the program and reads its answers."""
 
 import os
+import re
 import subprocess
 from collections.abc import Sequence
 
@@ -194,6 +195,19 @@ async def test_an_installation_reports_its_version_or_its_failure():
     text = "state\tfailed\nfailure\tthe disk is full\nremedy\tfree 2 GiB\n"
     failed = await HostAgent(installed_agent(installing=text)).installing(KEY)
     assert (failed.state, failed.failure, failed.remedy) == (JobState.FAILED, "the disk is full", "free 2 GiB")
+
+
+@pytest.mark.parametrize(
+    ("before", "is_new"), [("2.19.4\tinstalled", True), ("3.4.0\tunpacked", True), ("3.4.0\tinstalled", False)]
+)
+async def test_an_installation_says_whether_the_version_is_new(before, is_new):
+    host = installed_agent(install=f"before\t{before}\n")
+    assert await HostAgent(host).install(KEY, UNIT, PACKAGE, VERSION) is is_new
+
+
+def test_the_agent_asks_systemd_for_each_property_that_it_reads():
+    asked = {name for line in re.findall(r"(?m)^PROPERTIES=(.*)", PROGRAM) for name in line.split(",")}
+    assert set(re.findall(r"\bshow ([A-Z]\w+)", PROGRAM)) == asked - {"$PROPERTIES"}
 
 
 async def test_a_backup_lists_files_and_plugins():

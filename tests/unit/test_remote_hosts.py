@@ -76,12 +76,11 @@ async def test_without_the_old_package_no_file_changes(tmp_path: Path) -> None:
 
 async def test_an_installation_is_followed_to_its_end(tmp_path: Path) -> None:
     running, done = (Installation(state, "", "", "", ()) for state in (JobState.RUNNING, JobState.DONE))
-    old = Installed("deb", "opensearch", "2.19.4", "installed")
-    agent, nodes = remote(tmp_path, installed=[old], installing=[running, running, done])
+    agent, nodes = remote(tmp_path, install=[True], installing=[running, running, done])
     assert await nodes.switch(NODE, NEW, key=KEY, fresh_data=False)
     assert ("install", KEY, "opensearch.service", "opensearch", str(NEW.version)) in agent.asked
     full = Installation(JobState.FAILED, "", "a disk is full: /usr", "free 2 GiB there, then retry", ())
-    _, nodes = remote(tmp_path, installed=[old], installing=[running, full])
+    _, nodes = remote(tmp_path, installing=[running, full])
     with pytest.raises(DriverError, match="a disk is full") as caught:
         await nodes.switch(NODE, NEW, key=KEY, fresh_data=False)
     assert caught.value.remedy == "free 2 GiB there, then retry"
@@ -91,11 +90,28 @@ async def test_an_installation_begins_again_after_a_reboot(tmp_path: Path) -> No
     running, interrupted, done = (
         Installation(state, "", "", "", ()) for state in (JobState.RUNNING, JobState.INTERRUPTED, JobState.DONE)
     )
-    old = Installed("deb", "opensearch", "2.19.4", "installed")
-    agent, nodes = remote(tmp_path, installed=[old], installing=[running, interrupted, running, done])
+    agent, nodes = remote(tmp_path, install=[True, False], installing=[running, interrupted, running, done])
     assert await nodes.switch(NODE, NEW, key=KEY, fresh_data=False)
     assert agent.count("install") == 2
-    agent, nodes = remote(tmp_path, installed=[old], installing=[interrupted])
+    agent, nodes = remote(tmp_path, installing=[interrupted])
     with pytest.raises(DriverError, match=r"is not installed on .*: interrupted"):
         await nodes.switch(NODE, NEW, key=KEY, fresh_data=False)
     assert agent.count("install") == 3
+
+
+async def test_a_stopped_node_does_not_wait_until_its_host_has_searched_the_new_package(tmp_path: Path) -> None:
+    own, new = b"-Xms1g\n-Xmx1g\n", b"-Xms1g\n-Xmx1g\n-XX:+UseG1GC\n"
+    agent, nodes = remote(
+        tmp_path,
+        installed=[Installed("rpm", "opensearch", "2.19.4", "installed")],
+        staged=[frozenset({"rpm"})],
+        packaged=[lambda _unit, _package, version, _name: new if version == str(NEW.version) else own],
+        saved=[own],
+        read=[lambda _unit, name: own if name == "jvm.options" else None],
+        finish=[()],
+    )
+    await nodes.prepare(NEW)
+    agent.asked.clear()
+    await nodes.restore(NODE, NEW, key=KEY)
+    assert ("write", KEY, "opensearch.service", "jvm.options", new) in agent.asked
+    assert [words[3] for words in agent.asked if words[0] == "packaged"] == ["2.19.4"]

@@ -218,12 +218,14 @@ class HostAgent(NodeAgent):
         """Delete what `empty` has put aside."""
         await self._call("discard", key, unit, timeout_s=1800)
 
-    async def install(self, key: str, unit: str, package: str, version: str) -> None:
+    async def install(self, key: str, unit: str, package: str, version: str) -> bool:
         """Begin to install a staged package. The installation survives a lost connection; `installing` reports it.
 
         The unit must be stopped and have a backup. Nothing can start it until the package is complete.
+        Return False if the host had this version already.
         """
-        await self._call("install", key, unit, package, version, timeout_s=120)
+        answer = Answer(await self._call("install", key, unit, package, version, timeout_s=120))
+        return answer.row("before", 2) != [version, "installed"]
 
     async def installing(self, key: str) -> Installation:
         answer = Answer(await self._call("installing", key))

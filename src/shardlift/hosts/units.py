@@ -60,6 +60,8 @@ class Units(AgentDriver, Revertible):
         self.agent_of = agent_of
         self._catalogue = catalogue
         self._images = images
+        self._defaults: dict[tuple[str, Version, str], bytes] = {}  # files as releases bring them, by node
+        self._kinds: dict[str, str] = {}  # deb, rpm or archive, by node
 
     async def inspect(self, nodes: Collection[Node], rehearse: Image | None = None) -> Mapping[str, HostReport]:
         """Inspect all hosts at once. Nodes that share a host have their rehearsals in turn."""
@@ -134,7 +136,11 @@ class Units(AgentDriver, Revertible):
 
     async def _packaged(self, node: Node, version: Version, name: str) -> bytes | None:
         unit, package = self.unit(node), str(self.release(node).engine)
-        return await self.agent(node).packaged(unit, package, str(version), name)
+        file = node.name, version, name
+        content = self._defaults.get(file) or await self.agent(node).packaged(unit, package, str(version), name)
+        if content:
+            self._defaults[file] = content
+        return content
 
     async def prepare(self, image: Image) -> None:
         """Bring the release and the plugins to all hosts, so that nothing can be missing after a node has stopped.
@@ -147,19 +153,23 @@ class Units(AgentDriver, Revertible):
     async def _bring(self, image: Image, node: Node) -> None:
         package, version, unit = str(image.engine), str(image.version), self.unit(node)
         with doing(node.name, f"gets {image.reference}"):
-            installed = await self.agent(node).installed(unit)
+            kind = self._kinds[node.name] = (await self.agent(node).installed(unit)).kind
             there = await self.agent(node).staged(package, version)
-            plugins = await self.agent(node).plugins(unit)
-            names = {plugin.name for plugin in plugins} - there
+            names = {name for of, name in self._images.extras.all(package) if of == version} - there - _RELEASES
+            if names:
+                names &= {plugin.name for plugin in await self.agent(node).plugins(unit)}
             files = {name: self._images.extras.find(image.reference, name) for name in names}
             if not there & _RELEASES:
-                if installed.kind == "archive":
+                if kind == "archive":
                     files["tar"] = await asyncio.to_thread(self._images.tar, image)
                 else:
-                    await self.stage(node, installed.kind, package, version)
+                    await self.stage(node, kind, package, version)
             for name, path in files.items():
                 if path is not None:
                     await self._send(node, (package, version, name), path)
+            # The host may have to decompress the whole release for these files. No stopped node should wait for that.
+            for name in _DEFAULTS if kind == "archive" else (OPTIONS,):
+                await self._packaged(node, image.version, name)
 
     async def stage(self, node: Node, kind: str, package: str, version: str) -> None:
         """Let the host download the package. If it cannot, send the one that people have given to Shardlift."""
@@ -227,19 +237,17 @@ class Units(AgentDriver, Revertible):
             await self.agent(node).empty(key, self.unit(node))
         if self._has(node, image):
             return fresh_data
-        before = await self.current_image(node)
-        await self._install(node, str(image.engine), str(image.version), key)
-        return before != image.id
+        return await self._install(node, str(image.engine), str(image.version), key)
 
-    async def _install(self, node: Node, package: str, version: str, key: str) -> None:
-        """Install a version that is on the host, and wait for the end. After a reboot, begin again."""
+    async def _install(self, node: Node, package: str, version: str, key: str) -> bool:
+        """Install a version that is on the host, and return whether it is new there. After a reboot, begin again."""
         install = partial(self.agent(node).install, key, self.unit(node), package, version)
-        await install()
+        is_new = await install()
         until_s, interrupted = now_s() + _INSTALLED_S, 0
         while True:
             seen = await self.agent(node).installing(key)
             if seen.state is JobState.DONE:
-                return
+                return is_new
             if seen.state is JobState.INTERRUPTED and interrupted < _REBOOTS_MAX:
                 interrupted += 1
                 await install()
@@ -274,7 +282,7 @@ class Units(AgentDriver, Revertible):
         if self._has(node, image):
             return await self._restored_empty(node, image, key)
         keeps: tuple[str, ...] = _DEFAULTS
-        if (await self.agent(node).installed(unit)).kind != "archive":
+        if (self._kinds.get(node.name) or (await self.agent(node).installed(unit)).kind) != "archive":
             # The package manager has replaced this file, unless people had edited it. The package may append lines.
             saved = await self.agent(node).saved(key, unit, OPTIONS)
             present = await self.read(node, OPTIONS)

@@ -12,6 +12,8 @@ from shardlift.program import said
 from shardlift.readable import counted
 from shardlift.releases.built_in import is_built_in
 
+_PROCESS_LOOK_S = 2.0  # each look costs the host processor time, which its engine needs now
+
 
 class ByDriver:
     """It implements `HostWork`. The host knows what it has done for this task."""
@@ -135,7 +137,7 @@ class ByDriver:
             if asked_s < look_at_s:
                 continue
             alive = await ctx.hosts.process(ctx.node) is not None
-            look_at_s = asked_s + READING_REST * (ctx.clock.elapsed_s() - asked_s)  # the host needs its processor now
+            look_at_s = asked_s + max(_PROCESS_LOOK_S, READING_REST * (ctx.clock.elapsed_s() - asked_s))
             if not alive:
                 what = "the engine process ended before it answered"
                 remedy = "fix the cause that the log names, then retry: Shardlift repeats only this sub-step"

@@ -1,5 +1,6 @@
 # --- the files of a node, be it a systemd unit or a folder. This part needs neither Linux nor GNU's programs.
-# Each kind of node has its own describe, as_engine, as_writer, locate, owner, is_unchanged, remember and ALIKE.
+# Each kind of node has its own describe, describe_folders, as_engine, as_writer, locate, unpackaged, is_unchanged,
+# remember and ALIKE.
 #
 # The service user can change its own folders at any moment, and put links there. So root never opens, follows or
 # deletes a name in them. `as_engine` does such work as the service user, and root only reads the pipe.
@@ -39,16 +40,16 @@ room() { # PATH BYTES PURPOSE
 
 plugins() { # one line each: plugin NAME VERSION extra|packaged
     set +f
-    for folder in "$home"/plugins/*/; do
-        set -f
-        file=${folder}plugin-descriptor.properties number=$(as_engine sed -n 's/^version=//p' "$file" 2>/dev/null)
+    set -- "$home"/plugins/*/
+    set -f
+    for folder; do shift && set -- "$@" "${folder}plugin-descriptor.properties"; done
+    extra=$(unpackaged "$@")
+    for file; do
+        number=$(as_engine sed -n 's/^version=//p' "$file" 2>/dev/null) folder=${file%/*}
         test -n "$number" || continue
-        folder=${folder%/}
-        # The next archive must have all plugins of the present one: `unpack_archive` checks this.
-        case $kind-$(owner "$file") in archive* | *-deb* | *-rpm*) whose=packaged ;; *) whose=extra ;; esac
+        case $extra in *"$file"*) whose=extra ;; *) whose=packaged ;; esac
         put plugin "${folder##*/}" "$number" $whose
     done
-    set -f
 }
 
 is_backup_due() { # Until Shardlift changes something, a person's last edit belongs to the backup, but no lost settings.
@@ -85,7 +86,7 @@ need_backup() {
 }
 
 read_file() {
-    describe
+    describe_folders
     as_engine test -f "$conf/$name" || fail "$conf has no file $name" "list the folder: ls -l $conf" 3
     as_engine head -c $PART_BYTES "$conf/$name" ||
         fail "the user $user cannot read $conf/$name" "let this user read the file"

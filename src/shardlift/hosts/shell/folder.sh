@@ -28,7 +28,9 @@ as_writer() { shift && as_engine "$@"; }
 
 describe() { become "$conf"; }
 
-owner() { echo archive; }
+describe_folders() { describe; }
+
+unpackaged() { :; }
 
 is_unchanged() { false; }
 

@@ -18,9 +18,9 @@
 #     rehearse UNIT PACKAGE VERSION         start a copy of the node, in a sandbox without network, and say whether it starts;
 #                                           standard input is a tar archive of configuration files for the copy.
 #                                           A start counts for a day, while nothing changes: /run has a digest for that
-#     stop UNIT, kill UNIT, start UNIT      do not wait; ask `process`. After a stop, only `start` starts the engine
+#     stop UNIT, kill UNIT, start UNIT      wait 2 s at most; ask `process`. After a stop, only `start` starts the engine
 #     backup KEY UNIT                       save the configuration folder; `install` and `write` require this
-#     install KEY UNIT PACKAGE VERSION      begin to install a staged package; ask `installing KEY`
+#     install KEY UNIT PACKAGE VERSION      begin to install a staged package; ask `installing KEY`, which waits 3 s for the end
 #     finish KEY UNIT                       the configuration is complete: from now on, anything may start the engine
 #     read UNIT NAME, saved KEY UNIT NAME   a configuration file as it is, and from the backup
 #     write KEY UNIT NAME SHA256            replace a configuration file by standard input, which has this digest

@@ -1,7 +1,15 @@
 # --- the engine
 
+while_true() { # SECONDS COMMAND ...: wait so long at most. That is cheaper and quicker than many questions over SSH.
+    left=$(($1 * 20)) && shift
+    while test $((left -= 1)) -gt 0 && "$@"; do sleep 0.05; done
+    return 0
+}
+
+is_alive() { test -e "/proc/${1:-0}"; } # PID
+
 stop() { # nothing else starts the engine again before Shardlift has replaced it
-    describe
+    describe_folders
     test -e "$(guard)" || { guard_on && echo '# complete' >>"$(guard)"; }
     systemctl stop --no-block -- "$unit"
 }
@@ -13,7 +21,7 @@ kill_engine() { # the stop comes first, or Restart= would start the engine again
 }
 
 start() {
-    describe
+    describe_folders
     test "$load" != masked || fail "$unit is masked" "run: systemctl unmask $unit"
     need_complete
     guard_off
@@ -64,9 +72,11 @@ guard_on() { # From now on, nothing starts the engine: no package script, no Pup
         printf '%s\n' '# Shardlift works on this engine. Afterwards, it removes this file and starts the engine.' \
             '# If Shardlift is gone, delete this file, run `systemctl daemon-reload`, and start the engine yourself.' \
             '[Unit]' "ConditionPathExists=!$file" >"$file" && chmod 644 "$file" && sync "$file" &&
-        systemctl daemon-reload ||
+        { is_guarded || systemctl daemon-reload; } ||
         fail "the agent cannot write $file" "check the disk at /etc"
 }
+
+is_guarded() { case " $(show DropInPaths) " in *" $(guard) "*) ;; *) false ;; esac } # whether systemd has read the file
 
 need_complete() {
     ! test -e "$(guard)" || grep -q '^# complete' "$(guard)" ||
@@ -114,7 +124,9 @@ install_package() {
             "upgrade this host by hand: shardlift upgrade CLUSTER --by-hand"
         ;;
     esac
-    case $(job_state)-$(installed_version) in
+    before=$(installed_version)
+    put before "$before" "$(package_state)"
+    case $(job_state)-$before in
     running-* | "done $version-$version") return ;;
     esac
     : >"$task/$unit/changed"
@@ -344,7 +356,10 @@ unpack() { # not apt and dnf: these repair a half installed package, and run no 
         "read what it printed before, remove the cause, then retry"
 }
 
+is_running() { test "$(job_state)" = running; }
+
 installing() {
+    ! is_running || { while_true 3 test ! -e "$task/ended" && test -e "$task/ended" && while_true 1 is_running; }
     # shellcheck disable=SC2046 # `done VERSION` is two words
     put state $(job_state)
     test -e "$task/output" || return 0
@@ -353,7 +368,7 @@ installing() {
 }
 
 tidy() {
-    test "$(job_state)" != running || fail "the installation $key still runs" "wait for its end: installing $key"
+    ! is_running || fail "the installation $key still runs" "wait for its end: installing $key"
     for unit in $(ls "$task" 2>/dev/null | grep '\.service$'); do
         need_complete
         guard_off

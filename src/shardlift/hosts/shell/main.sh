@@ -34,6 +34,7 @@ main() {
     find) find_engine "$1" ;;
     log) log "$2" ;;
     plugins) describe && plugins ;;
+    stop) stop && while_true 2 is_alive "$(show MainPID)" ;;
     kill) kill_engine ;;
     install) install_package ;;
     install-now) install_now ;;
@@ -43,7 +44,7 @@ main() {
     packaged) packaged_file ;;
     read) read_file ;;
     saved) saved_file ;;
-    write) describe && write_file "$4" ;;
+    write) describe_folders && write_file "$4" ;;
     rehearse-network) rehearse_network ;;
     *) "$verb" ;;
     esac

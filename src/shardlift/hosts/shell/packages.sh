@@ -112,7 +112,7 @@ source_problem() { # OUTPUT of `refresh`: end with the cause if a source of the 
 is_held() { # whether someone keeps the package at its version
     # shellcheck disable=SC2086 # several files
     case $format in
-    deb) test -n "$(apt-mark showhold "$package")" ;;
+    deb) test "$(dpkg-query -W -f '${db:Status-Want}' "$package" 2>/dev/null)" = hold ;;
     rpm) grep -qsE "^([0-9]+:)?$package-" $VERSION_LOCKS ;;
     esac
 }
@@ -176,7 +176,7 @@ received() { # SHA256
 }
 
 packaged_file() {
-    describe
+    describe_folders
     if test -e "$(kept deb)"; then
         dpkg-deb --fsys-tarfile "$(kept deb)" | tar -xOf - --occurrence=1 "./etc/$package/$name" 2>/dev/null && return
     elif test -e "$(kept rpm)"; then

@@ -1,8 +1,18 @@
 # --- what the unit runs
 
-look() { seen=$(systemctl show -- "$unit"); }
+PROPERTIES=ActiveState,DropInPaths,Environment,EnvironmentFiles,ExecMainStartTimestamp,ExecStart,FragmentPath,Group,Job
+PROPERTIES=$PROPERTIES,LoadState,MainPID,NeedDaemonReload,Result,TimeoutStartUSec,UnitFileState,User
 
-show() { printf '%s\n' "$seen" | sed -n "s/^$1=//p"; } # PROPERTY, as `look` has seen it
+look() { seen=$(systemctl show -p $PROPERTIES -- "$unit"); }
+
+show() ( # one of PROPERTIES, as `look` has seen it; it starts no program, because a stopped node waits for many of these
+    set -f
+    IFS='
+'
+    for line in ${seen-}; do
+        case $line in "$1="*) printf '%s\n' "${line#*=}" ;; esac
+    done
+)
 
 identity() { test "$user" = root || echo "setpriv --reuid $user --regid $group --init-groups --"; }
 
@@ -18,7 +28,7 @@ setting() { # NAME: a variable of the unit; environment files win over Environme
     } 2>/dev/null | sed -n "s/^[[:space:]]*$1=//p" | tail -n 1 | sed "s/[\"']//g"
 }
 
-describe() { # set load, user, group, home, product, prefix, conf and kind of the unit
+describe_folders() { # set load, user, group, home, product, prefix and conf of the unit
     look
     load=$(show LoadState)
     test "$load" != not-found ||
@@ -38,6 +48,10 @@ describe() { # set load, user, group, home, product, prefix, conf and kind of th
     test -n "$conf" || { test "$load" = masked && conf=/etc/$product || conf=$home/config; }
     conf=$(readlink -f -- "$conf") && test -d "$conf" ||
         fail "the configuration folder of $unit does not exist" "correct ${prefix}_PATH_CONF in the unit's environment"
+}
+
+describe() { # also set kind; for that, dpkg reads the lists of all files of the host
+    describe_folders
     kind=$(owner "$home/bin/$product")
 }
 
@@ -50,6 +64,17 @@ owner() { # PATH: the kind and the name of the package that has this file
     else
         printf 'archive '
     fi
+}
+
+unpackaged() { # FILE ...: print those that are in no package
+    case $kind in
+    deb*) # one question for all, because each takes long
+        known=$(readlink -f -- "$@" | xargs -d '\n' dpkg-query -S 2>/dev/null | sed 's/.*: //')
+        for one; do printf '%s\n' "$known" | grep -qxF -- "$(readlink -f -- "$one")" || printf '%s\n' "$one"; done
+        ;;
+    rpm*) for one; do rpm -qf "$(readlink -f -- "$one")" >/dev/null 2>&1 || printf '%s\n' "$one"; done ;;
+    archive*) ;; # the next one must have all plugins of the present one: `unpack_archive` checks this
+    esac
 }
 
 installed_version() {
