@@ -89,7 +89,7 @@ async def test_earlier_writes_delay_only_the_first_node(lab: Lab) -> None:
     task = await lab.submit(Strategy.IN_PLACE)
     driving = asyncio.create_task(lab.drive())
     await lab.clock.sleep(10)
-    assert (await lab.task(task)).steps[hold].progress["lease_wait_s"] == 30
+    assert (await lab.task(task)).steps[hold].progress["lease_wait_s"] == 31, "with a second for the replicas"
     await driving
     done = await lab.task(task)
     assert [row.evidence.get("leases_again") for row in done.steps if row.order == hold] == [False, None, None]

@@ -30,6 +30,17 @@ async def test_after_a_bulk_load_the_first_node_waits_for_its_leases(lab: Lab) -
     assert sum(lab.copied.values()) < MIB, "replicas catch up from their own disk"
 
 
+@pytest.mark.parametrize(("renewed_after_s", "waits"), [(6, True), (29, False)])
+async def test_the_same_copies_are_worth_a_short_wait_and_no_long_one(lab: Lab, renewed_after_s, waits) -> None:
+    lab.world.persistent[RECOVERY_LIMIT] = "20mb"
+    lab.world.load_at_once("index-0", renewed_after_s=renewed_after_s)
+    task = await lab.submit(Strategy.IN_PLACE)
+    now = await lab.crash_at("begun", task.total[1], 0)
+    hold = next(row for row in now.steps if row.order == 4)
+    assert (0 < hold.evidence.get("leases_waited_s", 0) <= renewed_after_s + 1) is waits
+    assert (lab.copied["index-0"] < MIB) is waits
+
+
 async def test_shardlift_waits_for_a_limited_time_if_writes_go_on(lab: Lab) -> None:
     lab.world.persistent[RECOVERY_LIMIT] = "2mb"
     lab.world.load_at_once("index-0", renewed_after_s=1e6)

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from shardlift.engine import calls, parse
 from shardlift.model import ClusterSettings, Recovery, RetainedCopy
-from shardlift.planning.lease_wait import copy_rate, wait_pays
+from shardlift.planning.lease_wait import best_wait_s, copy_rate, renewed_within_s
 from shardlift.planning.recovery_rate import RECOVERY_LIMIT
 from shardlift.simulator.parts import MIB
 
@@ -34,7 +34,33 @@ def test_a_copy_keeps_its_lease_with_a_margin(docs: int, behind: int) -> None:
     ],
 )
 def test_a_wait_pays_if_the_copy_would_take_long(docs, behind, size_bytes, bytes_per_s, pays) -> None:
-    assert wait_pays([RetainedCopy("index", 0, docs, behind, size_bytes)], bytes_per_s) is pays
+    assert best_wait_s([RetainedCopy("index", 0, docs, behind, size_bytes)], bytes_per_s) == (30 if pays else None)
+
+
+def loaded(mib: int, age_s: float | None) -> RetainedCopy:
+    return RetainedCopy("index", 0, 1000, 1000, mib * MIB, age_s)
+
+
+@pytest.mark.parametrize(
+    ("age_s", "within_s"), [(None, 30), (-5, 30), (0.2, 30), (11, 20), (30.5, 0.5), (32, 29), (3600 + 26, 5)]
+)
+def test_the_last_renewal_tells_when_the_next_one_comes(age_s, within_s) -> None:
+    assert renewed_within_s(loaded(1, age_s)) == within_s
+
+
+@pytest.mark.parametrize(
+    ("copies", "wait_s"),
+    [
+        ([loaded(100, 28)], 3),
+        ([loaded(100, 21)], None),
+        ([loaded(150, 21), loaded(150, 21)], 10),
+        ([loaded(100, 28), loaded(100, 2)], 3),  # the second index is not worth 26 s more
+        ([loaded(1, 28), loaded(1000, 2)], 29),
+        ([], None),
+    ],
+)
+def test_a_short_wait_pays_for_smaller_copies(copies, wait_s) -> None:
+    assert best_wait_s(copies, 40 * MIB) == wait_s
 
 
 @pytest.mark.parametrize(
@@ -54,7 +80,7 @@ def test_the_rate_is_the_measured_one_up_to_the_limit(limit, copied, mib_per_s) 
 
 
 def _copy(leases: dict[str, int], checkpoint: int = 4994) -> dict[str, object]:
-    listed = [{"id": name, "retaining_seq_no": at, "source": "peer recovery"} for name, at in leases.items()]
+    listed = [{"id": name, "retaining_seq_no": at, "timestamp": 50_000} for name, at in leases.items()]
     return {
         "docs": {"count": 4995},
         "store": {"size_in_bytes": 4_146_395},
@@ -72,10 +98,11 @@ def test_shardlift_reads_only_the_leases_of_the_node_itself() -> None:
         "gone": [{"0": _copy({other: 4995})}],
         "elder": [{"0": {"docs": {"count": 1}, "store": {"size_in_bytes": 1}, "seq_no": {"global_checkpoint": 0}}}],
     }
-    found = parse.retained({"nodes": {"X1": {"indices": {"shards": shards}}}})
-    assert found == (RetainedCopy("late", 0, 4995, 4995, 4_146_395), RetainedCopy("late", 1, 4995, 0, 4_146_395))
+    found = parse.retained({"nodes": {"X1": {"timestamp": 62_500, "indices": {"shards": shards}}}})
+    assert found == tuple(RetainedCopy("late", *one, 4_146_395, 12.5) for one in [(0, 4995, 4995), (1, 4995, 0)])
     assert [one.rebuilt for one in found] == [True, False]
-    assert parse.retained({}) == (), "the node has no copy, or is not in the cluster"
+    assert parse.retained({}) == (), "the node is not in the cluster"
+    assert parse.retained({"nodes": {"X1": {"timestamp": 62_500}}}) == (), "it has no copy"
 
 
 def test_the_request_quotes_the_name_of_the_node() -> None:

@@ -205,7 +205,7 @@ def retained(node: str) -> Call:
     return Call(
         "GET",
         f"/_nodes/{quote(node, safe='')}/stats/indices/docs,store",
-        {"level": "shards", "filter_path": _fields(_RETAINED, _RETAINED_FIELDS)},
+        {"level": "shards", "filter_path": f"nodes.*.timestamp,{_fields(_RETAINED, _RETAINED_FIELDS)}"},
     )
 
 

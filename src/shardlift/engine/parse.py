@@ -552,17 +552,17 @@ def client_requests(body: Json) -> int:
 def retained(body: Json) -> tuple[RetainedCopy, ...]:
     """Return the copies in `_nodes/NODE/stats?level=shards` that have a retention lease."""
     found = [
-        _retained(node_id, index, int(number), copy)
+        _retained(node_id, index, int(number), copy, node.get("timestamp"))
         for node_id, node in body.get("nodes", {}).items()
-        for index, shards in node["indices"]["shards"].items()
+        for index, shards in node.get("indices", {}).get("shards", {}).items()
         for shard in shards
         for number, copy in shard.items()
     ]
     return tuple(one for one in found if one is not None)
 
 
-def _retained(node_id: str, index: str, shard: int, copy: Json) -> RetainedCopy | None:
-    leases = {one["id"]: one["retaining_seq_no"] for one in copy.get("retention_leases", {}).get("leases", ())}
+def _retained(node_id: str, index: str, shard: int, copy: Json, now_ms: int | None) -> RetainedCopy | None:
+    leases = {one["id"]: one for one in copy.get("retention_leases", {}).get("leases", ())}
     own = leases.get(f"{_PEER_LEASE}{node_id}")
     if own is None or sum(name.startswith(_PEER_LEASE) for name in leases) == 1:
         return None
@@ -570,8 +570,9 @@ def _retained(node_id: str, index: str, shard: int, copy: Json) -> RetainedCopy 
         index=index,
         shard=shard,
         docs=copy["docs"]["count"],
-        behind=max(copy["seq_no"]["global_checkpoint"] + 1 - own, 0),
+        behind=max(copy["seq_no"]["global_checkpoint"] + 1 - own["retaining_seq_no"], 0),
         bytes=copy["store"]["size_in_bytes"],
+        age_s=(now_ms - own["timestamp"]) / 1000 if now_ms and "timestamp" in own else None,
     )
 
 

@@ -5,8 +5,10 @@ from __future__ import annotations
 from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext
 from shardlift.model import RetainedCopy
-from shardlift.planning.lease_wait import LEASES_RENEWED_S, behind_again, copy_rate, size_bytes, wait_pays
+from shardlift.planning.lease_wait import behind_again, best_wait_s, copy_rate, size_bytes
 from shardlift.readable import size
+
+_LOOK_S, _SOON_S = 2.0, 0.4  # between two looks, and the same when the renewal is near
 
 
 async def wait_for_leases(ctx: StepContext) -> tuple[tuple[RetainedCopy, ...], dict[str, object]]:
@@ -16,10 +18,13 @@ async def wait_for_leases(ctx: StepContext) -> tuple[tuple[RetainedCopy, ...], d
     lose their leases. Then the engine sends all their files again, and for small copies that is faster than the wait.
     The ETA uses the evidence.
     """
-    begun_s, rate = ctx.clock.elapsed_s(), 0.0
+    begun_s, rate, limit_s = ctx.clock.elapsed_s(), 0.0, ctx.settings.retention_lease_timeout_s
+    wait_s: float | None = None
     rebuilt: tuple[RetainedCopy, ...] = ()
     looks: list[tuple[float, tuple[RetainedCopy, ...]]] = []
-    async for _ in ctx.rounds(ctx.settings.retention_lease_timeout_s):
+    async for _ in ctx.rounds(limit_s, pause_last_s=_SOON_S):
+        if looks and wait_s is not None and wait_s > 2 * _LOOK_S and ctx.clock.elapsed_s() < looks[-1][0] + _LOOK_S:
+            continue
         try:
             looks.append((ctx.clock.elapsed_s(), await ctx.engine.retained(ctx.node.name)))
             rebuilt = tuple(one for one in looks[-1][1] if one.rebuilt)
@@ -28,16 +33,16 @@ async def wait_for_leases(ctx: StepContext) -> tuple[tuple[RetainedCopy, ...], d
         except EngineError as error:
             await ctx.report({"waiting_for": f"the cluster to answer: {error.message}"})
             continue
-        if not rebuilt or not wait_pays(rebuilt, rate):
+        if (wait_s := best_wait_s(rebuilt, rate)) is None:
             break
         await ctx.report(
             {
                 "waiting_for": f"the engine to renew the retention leases of {len(rebuilt)} shard copies, as it does "
                 f"every 30 s; without that it would copy about {size(size_bytes(rebuilt))} again",
-                "lease_wait_s": min(LEASES_RENEWED_S, ctx.settings.retention_lease_timeout_s),
+                "lease_wait_s": round(min(ctx.clock.elapsed_s() - begun_s + wait_s, limit_s)),
             }
         )
     if len(looks) <= 1 or not rate:
         return rebuilt, {}
-    again = wait_pays(rebuilt, rate) or behind_again(looks, rate)
+    again = wait_s is not None or behind_again(looks, rate)
     return rebuilt, {"leases_waited_s": round(ctx.clock.elapsed_s() - begun_s, 3), "leases_again": again}

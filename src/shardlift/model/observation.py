@@ -382,7 +382,7 @@ class RetainedCopy:
     """What the engine would have to send a copy that comes back: operations it retains for it, or all files.
 
     `behind`: operations that its peer recovery retention lease still retains although the copy has them. Leases are
-    renewed every 30 s. `docs`: documents of the shard.
+    renewed every 30 s, this one last `age_s` ago. `docs`: documents of the shard.
     """
 
     index: str
@@ -390,6 +390,7 @@ class RetainedCopy:
     docs: int
     behind: int
     bytes: int
+    age_s: float | None = None
 
     @property
     def rebuilt(self) -> bool:

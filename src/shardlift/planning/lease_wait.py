@@ -11,6 +11,8 @@ from shardlift.planning.recovery_rate import RECOVERY_LIMIT, limit_bytes
 
 # index.soft_deletes.retention_lease.sync_interval as the engines have it.
 LEASES_RENEWED_S = 30.0
+# The engine's timer is a little late, and a renewal needs a moment to reach the replicas.
+_LATE_S = 1.0
 # A second of copying counts twice: meanwhile shards have one copy less, and clients share disks and network.
 _COPYING_COUNTS = 2
 _USUAL_BYTES_PER_S = 40 << 20
@@ -33,9 +35,21 @@ def size_bytes(copies: Iterable[RetainedCopy]) -> int:
     return sum(max(one.bytes, (one.docs or one.behind) * _DOCUMENT_BYTES) for one in copies)
 
 
-def wait_pays(copies: Iterable[RetainedCopy], bytes_per_s: float) -> bool:
-    """Whether the files that the engine would send again cost more than the wait for the next renewal."""
-    return _COPYING_COUNTS * size_bytes(one for one in copies if one.rebuilt) / bytes_per_s > LEASES_RENEWED_S
+def renewed_within_s(copy: RetainedCopy) -> float:
+    """Return the seconds until the next renewal. Each index has its own timer, and the last renewal shows its beat."""
+    if copy.age_s is None:
+        return LEASES_RENEWED_S
+    return LEASES_RENEWED_S - max(copy.age_s - _LATE_S, 0) % LEASES_RENEWED_S
+
+
+def best_wait_s(copies: Iterable[RetainedCopy], bytes_per_s: float) -> float | None:
+    """Return the wait that saves the most time, None if each wait costs more than the copying that it saves."""
+    saved_s, best_gain_s, best_s = 0.0, 0.0, None
+    for copy in sorted((one for one in copies if one.rebuilt), key=renewed_within_s):
+        saved_s += _COPYING_COUNTS * size_bytes([copy]) / bytes_per_s
+        if (gain_s := saved_s - renewed_within_s(copy)) > best_gain_s:
+            best_gain_s, best_s = gain_s, renewed_within_s(copy)
+    return best_s
 
 
 def behind_again(looks: Sequence[tuple[float, Iterable[RetainedCopy]]], bytes_per_s: float) -> bool:
@@ -53,4 +67,5 @@ def behind_again(looks: Sequence[tuple[float, Iterable[RetainedCopy]]], bytes_pe
             grown[group] += max(copy.behind - seen[group].behind, 0) if group in seen else 0
             seen[group] = copy
     share = LEASES_RENEWED_S / watched_s if watched_s > 0 else 0.0
-    return wait_pays((replace(copy, behind=int(grown[group] * share)) for group, copy in seen.items()), bytes_per_s)
+    later = (replace(copy, behind=int(grown[group] * share), age_s=None) for group, copy in seen.items())
+    return best_wait_s(later, bytes_per_s) is not None

@@ -41,6 +41,7 @@ _NO_MASTER = 503
 _NOT_FOUND = 400
 _CALL_S = 0.01
 _FIRST_VOTING = 7
+_LEASES_RENEWED_S = 30.0
 _MEMBERS_KEPT = 4096
 _READY = Readiness(deprecations=(), old_security=False)  # simulated clusters have no templates, files or clients
 _WATERMARKS = {"low": "85%", "high": "90%", "flood_stage": "95%"}
@@ -318,7 +319,8 @@ def _health(world: World, *, timed_out: bool) -> HealthSeen:
 def _retained(world: World, copy: Copy) -> RetainedCopy:
     index, docs = world.indices[copy.index], max(copy.documents, 1)
     behind = docs if world.now_s < index.leases_renewed_s else 0
-    return RetainedCopy(copy.index, copy.shard, docs, behind, index.copy_bytes)
+    age_s = world.now_s - (index.leases_renewed_s - _LEASES_RENEWED_S)
+    return RetainedCopy(copy.index, copy.shard, docs, behind, index.copy_bytes, age_s if age_s >= 0 else None)
 
 
 def _shards(world: World, *, sizes: bool) -> tuple[ShardCopy, ...]:

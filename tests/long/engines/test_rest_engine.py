@@ -123,6 +123,7 @@ async def _retains(cluster: RealCluster) -> None:
             assert found[group].docs > 0
             assert 0 <= found[group].behind <= found[group].docs
             assert found[group].bytes > 0
+            assert -1 < found[group].age_s < 3600
     assert await cluster.engine.retained("nobody") == ()
 
 
