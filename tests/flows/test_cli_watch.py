@@ -59,6 +59,10 @@ def task_of(shardlift: Call) -> Any:
     return shardlift("task", "list", "books", "--json")[1]["tasks"][0]
 
 
+def steps_of(task: Any, order: int) -> list[str]:
+    return [row["status"] for row in task["steps"] if row["order"] == order]
+
+
 def assert_each_node_stopped_once(home: Path) -> None:
     (file,) = (home / "sim").glob("*.json")
     effects = Counter(tuple(one) for one in json.loads(file.read_text())["world"]["effects"])
@@ -66,7 +70,7 @@ def assert_each_node_stopped_once(home: Path) -> None:
 
 
 def test_ctrl_c_and_kill_leave_the_task_resumable(fast_home: Path, shardlift: Call) -> None:
-    create(shardlift, "--data", "10MiB", "--strategy", "in_place", "--speed", "20")
+    create(shardlift, "--data", "10MiB", "--strategy", "in_place", "--speed", "5")
     with started("upgrade", "books", *TO, "--watch") as command:
         command.says("6 Node shutdown: SUCCESS")
         command.send_signal(signal.SIGINT)
@@ -76,6 +80,8 @@ def test_ctrl_c_and_kill_leave_the_task_resumable(fast_home: Path, shardlift: Ca
     assert task["status"] == "RUNNING"
     watch = f"shardlift task watch {task['task_id']}"
     assert f"`{watch}` continues the work" in err
+    assert "it leaves no node stopped" in err
+    assert [steps_of(task, order) for order in (6, 11)] == [["SUCCESS", "WAITING", "WAITING"]] * 2
 
     with started(*watch.split()[1:]) as command:
         command.says("3-1:  7 Node replacement: SUCCESS")
@@ -86,6 +92,30 @@ def test_ctrl_c_and_kill_leave_the_task_resumable(fast_home: Path, shardlift: Ca
     assert code == 0, err
     assert task_of(shardlift)["status"] == "SUCCESS"
     assert_each_node_stopped_once(fast_home)
+
+
+def test_a_second_ctrl_c_ends_at_once_and_names_the_stopped_node(fast_home: Path, shardlift: Call) -> None:
+    create(shardlift, "--data", "10MiB", "--strategy", "in_place", "--speed", "2")
+    with started("upgrade", "books", *TO, "--watch") as command:
+        command.says("6 Node shutdown: SUCCESS")
+        command.send_signal(signal.SIGINT)
+        command.says("Press Ctrl-C again")
+        command.send_signal(signal.SIGINT)
+        assert command.wait(60) == 130
+        err = command.errors.read_text()
+    task = task_of(shardlift)
+    assert f"{task['current_nodes'][0]} may be down" in err
+    assert "SUCCESS" not in steps_of(task, 10)
+
+
+def test_ctrl_c_does_not_wait_for_the_approval_of_a_canary(fast_home: Path, shardlift: Call) -> None:
+    create(shardlift, "--data", "10MiB", "--speed", "20")
+    with started("upgrade", "books", *TO, "--canary", "--watch") as command:
+        command.says("6 Node shutdown: SUCCESS")
+        command.send_signal(signal.SIGINT)
+        assert command.wait(60) == 130
+        assert "it leaves no node stopped" in command.errors.read_text()
+    assert task_of(shardlift)["waits"]["kind"] == "approval"
 
 
 def next_at_work(home: Path) -> str:

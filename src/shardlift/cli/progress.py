@@ -40,15 +40,22 @@ class View(Protocol):
 
 def follow(client: Client, task: Document, view: View) -> Document:
     """Show the task at each change until it no longer runs, and return it."""
-    view.show(task)
+    for now in changes(client, task):
+        view.show(task := now)
+    return task
+
+
+def changes(client: Client, task: Document, *, rest: bool = True) -> Iterator[Document]:
+    """Yield the task as it is, and at each change. `rest`: a large task may change several times in between."""
+    yield task
     rows = {(row["node"], row["order"]): row for row in task["steps"]}
     while task["status"] == TaskStatus.RUNNING:  # ends with the task; its sub-steps are bounded in time
-        client.sleep(min(task["nodes_total"] * _REST_PER_NODE_S, _REST_MAX_S))
+        if rest:
+            client.sleep(min(task["nodes_total"] * _REST_PER_NODE_S, _REST_MAX_S))
         task = client.get("tasks", task["task_id"], after_revision=task["revision"], wait_s=_WAIT_S, changed_only=True)
         rows |= {(row["node"], row["order"]): row for row in task["steps"]}
         task["steps"] = list(rows.values())
-        view.show(task)
-    return task
+        yield task
 
 
 @contextmanager

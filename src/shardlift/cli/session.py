@@ -26,7 +26,7 @@ if TYPE_CHECKING:  # at run time they are imported where they are needed: most c
 
 HERE = (
     "no `shardlift serve` runs on this home, so this command does the work itself."
-    " The work stops, even while a node is down, if you press Ctrl-C or close the terminal"
+    " If you close the terminal, the work stops, even while a node is down"
 )
 _USUAL_VARIABLES = {"SHARDLIFT_HOME", "SHARDLIFT_URL", "SHARDLIFT_TOKEN", "SHARDLIFT_CLUSTER_PASSWORD"}
 
@@ -225,14 +225,4 @@ def next_step(session: Session, command: str) -> str:
     return (
         "no `shardlift serve` runs on this home, so the work goes on only while a terminal watches it. If none"
         f" does, start a server, or run `{command}`, which does the work itself"
-    )
-
-
-def interrupted(session: Session, command: str, end: str) -> str:
-    """Return what Ctrl-C did, and the next command: `command` follows the task, `end` ends it."""
-    if session.served():
-        return f"the server continues the work; `{command}` shows it again"
-    return (
-        "the work has stopped where it was: a node may be down, and the cluster settings stay changed."
-        f" `{command}` continues the work. `{end}` ends it and restores the settings"
     )

@@ -8,10 +8,11 @@ from typing import Annotated
 import typer
 
 from shardlift.cli.client import Client, Document
+from shardlift.cli.interruption import what_is_left, working
 from shardlift.cli.options import ClusterRef, Gate, Window, gates_of, windows_of
 from shardlift.cli.output import AsJson, print_fields, print_json, print_table, say
 from shardlift.cli.progress import eta_words, follow, state, task_view, took
-from shardlift.cli.session import HERE, Session, client_of, interrupted, next_step, session_of
+from shardlift.cli.session import HERE, Session, client_of, next_step, session_of
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.model import StepStatus, TaskStatus, UpgradePathStatus, commands_for
 from shardlift.printed import command
@@ -165,21 +166,17 @@ def watch_task(session: Session, task_id: str, *, as_json: bool) -> int:
 
     Returns 0 if the task succeeded, 1 if not, and 130 after Ctrl-C.
     """
-    client = session.client()
+    client, cluster_id = session.client(), None
     try:
         task = client.get("tasks", task_id)
+        cluster_id = task["cluster_id"]
         if task["status"] == TaskStatus.RUNNING and not session.served():
             say(HERE)
-        with task_view() as view, session.working(task["cluster_id"]):
+        with working(session, cluster_id), task_view() as view:
             task = follow(client, task, view)
     except KeyboardInterrupt:
-        say(
-            interrupted(
-                session,
-                command("shardlift task watch {}", task_id),
-                command("shardlift task abort {} --watch", task_id),
-            )
-        )
+        again, end = command("shardlift task watch {}", task_id), command("shardlift task abort {} --watch", task_id)
+        say(what_is_left(session, cluster_id, again, end))
         return _INTERRUPTED
     if as_json:
         print_json(task)

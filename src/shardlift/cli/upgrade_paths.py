@@ -10,11 +10,12 @@ import typer
 from shardlift.cli.activities import post_watched
 from shardlift.cli.asking import at_terminal
 from shardlift.cli.client import Client, Document
+from shardlift.cli.interruption import what_is_left, working
 from shardlift.cli.operations import pull_for
 from shardlift.cli.options import ClusterRef
 from shardlift.cli.output import AsJson, print_fields, print_findings, print_json, print_table, say
 from shardlift.cli.progress import follow, task_view
-from shardlift.cli.session import HERE, Session, client_of, interrupted, next_step, session_of
+from shardlift.cli.session import HERE, Session, client_of, next_step, session_of
 from shardlift.errors import RefusedError
 from shardlift.model import EngineKind, Finding, TaskStatus, UpgradePathStatus, Version
 from shardlift.model.values.releases import release
@@ -214,11 +215,11 @@ def watch_upgrade_path(session: Session, ref: str, *, as_json: bool) -> int:
         path = client.get("clusters", ref, "route")
         if path["status"] == UpgradePathStatus.RUNNING and not session.served():
             say(HERE)
-        with session.working(path["cluster_id"], path=True):
+        with working(session, path["cluster_id"], path=True):
             path = _follow_hops(client, path)
     except KeyboardInterrupt:
         follow_it = command("shardlift route watch {}", ref)
-        say(interrupted(session, follow_it, f"{command('shardlift route abort {}', ref)}; {follow_it}"))
+        say(what_is_left(session, ref, follow_it, f"{command('shardlift route abort {}', ref)}; {follow_it}"))
         return _INTERRUPTED
     print_upgrade_path(path, as_json=as_json)
     if path["status"] == UpgradePathStatus.RUNNING:

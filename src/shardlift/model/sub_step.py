@@ -5,6 +5,9 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import Self
 
+STOPPING = "the engine process to end"
+"""What sub-step 6 waits for, from the moment in which Shardlift stops the node."""
+
 
 class SubStep(IntEnum):
     """One sub-step, in the order in which a node goes through them.

@@ -7,6 +7,7 @@ from shardlift.execution.ended import engine_ended
 from shardlift.execution.spare_nodes import take_over
 from shardlift.hosts.scripts import script_of
 from shardlift.model import Health, SubStep
+from shardlift.model.sub_step import STOPPING
 from shardlift.printed import named
 from shardlift.program import said
 from shardlift.readable import counted
@@ -32,7 +33,7 @@ class ByDriver:
         )
 
     async def stop(self, ctx: StepContext) -> Outcome:
-        await ctx.report({"waiting_for": "the engine process to end"})
+        await ctx.report({"waiting_for": STOPPING})
         ctx.check_lease()
         stopped = await ctx.driver.stop(ctx.node, timeout_s=ctx.settings.stop_timeout_s)
         evidence: dict[str, object] = {"killed": stopped.killed, "took_s": round(stopped.took_s, 3)}
