@@ -19,14 +19,17 @@ from typing import Any
 import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from opentelemetry.proto.trace.v1.trace_pb2 import Status
+from sqlalchemy import insert, select
 from structlog.testing import capture_logs
 
 from shardlift.errors import UsageError
 from shardlift.model import TaskStatus, Wait, WaitKind
 from shardlift.server.apprise_channel import open_receivers, send
+from shardlift.server.metrics import metrics_text
 from shardlift.server.notices import Notices, events_of
 from shardlift.server.traces import send_trace
 from shardlift.store.notices import NoticeRow, NoticeStore
+from shardlift.store.tables import cluster
 from tests.api_client import HandClock, open_api
 from tests.api_world import make_world
 from tests.certificates import Authority
@@ -97,6 +100,19 @@ async def test_a_new_message_ends_the_storage_of_old_ones(fast_home: Path, recei
         await store.add([NoticeRow(name, "finished", "url", {}, now - timedelta(days=age)) for name, age in AGES])
         await Notices(api.service).look()
         assert await store.known([name for name, _ in AGES]) == {("young", "finished")}
+
+
+async def test_the_oldest_of_thousands_of_clusters_has_messages_and_metrics(fast_home: Path, receiver: str) -> None:
+    async with open_api(fast_home, notify_url=receiver) as api:
+        world = await make_world(api)
+        task = await world.keep(at_rest=True, created_at=api.clock.now())
+        async with api.service.store.database.write() as connection:
+            row = (await connection.execute(select(cluster))).mappings().one()
+            later = {**row, "created_at": row["created_at"] + timedelta(days=1)}
+            await connection.execute(insert(cluster), [later | {"id": f"c{n}", "name": f"c{n}"} for n in range(5000)])
+        await Notices(api.service).look()
+        assert await NoticeStore(api.service.store.database).known([task.id])
+        assert world.cluster.name.encode() in await metrics_text(api.service, None)
 
 
 async def test_slack_and_mail_get_the_sentence(fast_home: Path, receiver: str) -> None:

@@ -24,7 +24,7 @@ class Start:
     async def of(cls, service: Service) -> Start:
         simulated = simulated_clusters(service.backend)
         assert simulated is not None, "an emulator has them"
-        clusters = (await service.clusters(limit=None)).items
+        clusters = (await service.clusters()).items
         images = added_images(service.settings.images_path)
         worlds = {one.id: simulated.saved(one.id) for one in clusters if simulated.has(one.id)}
         return cls(await rows_now(service.store.database), worlds, images)
@@ -33,7 +33,7 @@ class Start:
         """Return to the start. No task may be at work meanwhile."""
         simulated = simulated_clusters(service.backend)
         assert simulated is not None, "an emulator has them"
-        for cluster in (await service.clusters(limit=None)).items:
+        for cluster in (await service.clusters()).items:
             simulated.delete(cluster.id)
         for text in self.worlds.values():
             simulated.restore(text)
@@ -43,7 +43,7 @@ class Start:
 
 async def require_simulated(service: Service) -> None:
     """Raise RefusedError if a reset would forget something real."""
-    real = [one.name for one in (await service.clusters(limit=None)).items if kind_of(one.driver).real]
+    real = [one.name for one in (await service.clusters()).items if kind_of(one.driver).real]
     if real or service.settings.database_url:
         has = f"the real cluster {real[0]}" if real else "a database that others share"
         raise RefusedError(

@@ -20,7 +20,6 @@ from shardlift.store.journal import held_settings
 
 router = APIRouter()
 
-_CLUSTERS_MAX = 5000
 _TYPE = "text/plain; version=0.0.4; charset=utf-8"
 _STATES = {
     WaitKind.APPROVAL: "waits_for_approval",
@@ -51,7 +50,7 @@ async def _caller(request: Request) -> Caller:
 async def metrics_text(service: Service, project_id: str | None) -> bytes:
     """Return all metrics as Prometheus reads them."""
     now = service.clock.now()
-    clusters = (await service.clusters(project_id, limit=_CLUSTERS_MAX)).items
+    clusters = (await service.clusters(project_id)).items
     projects = {one.id: one.name for one in await service.projects()}
     names = {one.id: (projects[one.project_id], one.name) for one in clusters}
     tasks = await service.newest_tasks(list(names), brief=True)

@@ -37,7 +37,6 @@ _PAUSE_S, _PAUSE_MAX_S = 10, 3600
 _TRY_FOR = timedelta(days=1)
 _KEPT = timedelta(days=90)
 _TIMEOUT_S = 20.0
-_CLUSTERS_MAX = 5000
 _ENDS = {"failed", "finished"}
 _SENTENCES = {
     "started": "Shardlift has started to work on {cluster}: {done} of {total} nodes are done.",
@@ -129,14 +128,13 @@ class Notices:
         fresh = await self._service.recent_tasks(now - _NEWS)
         if not fresh:
             return
-        clusters = {one.id: one for one in (await self._service.clusters(limit=_CLUSTERS_MAX)).items}
         known = await self._store.known([task.id for task in fresh])
+        news = [(task, *one) for task in fresh for one in events_of(task, now) if (task.id, one[1]) not in known]
+        clusters = {one.id: one for one in (await self._service.clusters()).items} if news else {}
         rows = [
             NoticeRow(task.id, event, channel, message(kind, task, clusters[task.cluster_id]), now, next_at=now)
-            for task in fresh
+            for task, kind, event in news
             if task.cluster_id in clusters
-            for kind, event in events_of(task, now)
-            if (task.id, event) not in known
             for channel in self.channels
             if channel != "traces" or kind in _ENDS
         ]

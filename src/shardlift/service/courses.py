@@ -62,7 +62,7 @@ class Recorder:
 
     async def _watch(self) -> None:
         self._watched_s = self._clock.elapsed_s()
-        _, clusters = await self._store.clusters(None, 1, None)
+        _, clusters = await self._store.clusters(None)
         self._clusters = {one.id: one for one in clusters}
         for one in clusters:
             if self._is_mine(one) and one.status is ClusterStatus.AVAILABLE and kind_of(one.driver).real:

@@ -22,7 +22,6 @@ from shardlift.store.leases import Lease
 from shardlift.store.store import Store, require_free
 
 _AGAIN_S, _LOOK_S = 30.0, 300.0
-_CLUSTERS_MAX = 10_000
 
 _log = structlog.get_logger(__name__)
 
@@ -122,7 +121,7 @@ class IndexRebuilder:
 
         Ends once each cluster has answered. `site`: only clusters of this site.
         """
-        _, clusters = await self._store.clusters(None, 1, _CLUSTERS_MAX)
+        _, clusters = await self._store.clusters(None)
         known = [one for one in clusters if one.status is ClusterStatus.AVAILABLE]
         left = [one.id for one in known if site is None or one.site == site]
         while left:

@@ -255,7 +255,7 @@ class Service:
             await self.adoption.forget(cluster, lease, force=force)
 
     async def clusters(
-        self, project_id: str | None = None, *, start: int = 1, limit: int | None = 1000
+        self, project_id: str | None = None, *, start: int = 1, limit: int | None = None
     ) -> Page[Cluster]:
         total, items = await self.store.clusters(project_id, start, limit)
         return Page(total, items)

@@ -153,7 +153,7 @@ class Store:
             return (await connection.scalar(query) or 0) > now.timestamp()
 
     async def clusters(
-        self, project_id: str | None, start: int = 1, limit: int | None = 1000
+        self, project_id: str | None, start: int = 1, limit: int | None = None
     ) -> tuple[int, tuple[Cluster, ...]]:
         """Return the number of all, and those from the 1-based `start` on, newest first."""
         where: list[ColumnElement[bool]] = [] if project_id is None else [cluster.c.project_id == project_id]

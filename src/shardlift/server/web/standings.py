@@ -23,7 +23,7 @@ _EARLIER_MAX = 3
 
 async def of_all(service: Service, project_id: str | None) -> list[Standing]:
     """Return all clusters of the project, without the courses of their tasks."""
-    clusters = (await service.clusters(project_id, limit=None)).items
+    clusters = (await service.clusters(project_id)).items
     tasks = await service.newest_tasks([one.id for one in clusters], brief=True)
     paths, releases = await service.upgrade_paths.running(), _Releases(service)
     found = await asyncio.gather(*(_read(service, releases, one, tasks.get(one.id), OLD_S / 2) for one in clusters))

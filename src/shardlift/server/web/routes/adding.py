@@ -176,7 +176,7 @@ async def begin_simulation(visit: Visit) -> Response:
     """Create a simulated cluster, and lead to the plan of its upgrade."""
     visit.require(Role.ADMINISTRATOR)
     service, project_id = visit.service, await _project(visit)
-    taken = {one.name for one in (await service.clusters(project_id, limit=None)).items}
+    taken = {one.name for one in (await service.clusters(project_id)).items}
     name = next(one for at in itertools.count(1) if (one := f"trial-{at}".removesuffix("-1")) not in taken)
     nodes = (NodeGroup(InstanceType.ESS, _TRIAL_NODES),)
     request = CreateCluster(project_id, name, _TRIAL_IMAGE, nodes, ("a", "b", "c"), "sim", simulation=_TRIAL)

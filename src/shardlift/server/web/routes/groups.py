@@ -47,9 +47,7 @@ class GroupCheck:
 
 async def _ticked(visit: Visitor) -> list[Cluster]:
     ids = {name.removeprefix(_TICK) for name in visit.form if name.startswith(_TICK)}
-    clusters = [
-        one for one in (await visit.service.clusters(visit.person.project_id, limit=None)).items if one.id in ids
-    ]
+    clusters = [one for one in (await visit.service.clusters(visit.person.project_id)).items if one.id in ids]
     if not clusters:
         raise UsageError("no cluster is ticked", remedy="tick at least one")
     return sorted(clusters, key=lambda one: one.name)

@@ -23,7 +23,7 @@ async def show_activity(visit: Visit, start: int = 1) -> HTMLResponse:
     visit.require(Role.OPERATOR)
     service, start = visit.service, min(max(start, 1), _START_MAX)
     found = await service.audit.list(visit.person.project_id, start=start, limit=_RECORDS)
-    names = {one.id: one.name for one in (await service.clusters(visit.person.project_id, limit=None)).items}
+    names = {one.id: one.name for one in (await service.clusters(visit.person.project_id)).items}
     rows = [(row, actor(row), names.get(row.cluster_id)) for row in found.items]
     return page(
         visit, shown("activity.html", rows=rows, start=start, total=found.total, each=_RECORDS, now=service.clock.now())
