@@ -139,7 +139,7 @@ bench-check-url: $(STAMP) ## requests, bytes, time and memory of check URL on a 
 	@PYTHONPATH=. $(BIN)/python tools/bench_check_url.py $(ARGS)
 
 bench-hosts: $(STAMP) ## an Ansible playbook and Shardlift upgrade the same cluster on real hosts; needs root (ARGS="--rounds 1")
-	@echo "== bench-hosts: 14 upgrades of three hosts, under a client; each takes minutes"
+	@echo "== bench-hosts: 18 upgrades of three hosts, under a client; each takes minutes"
 	@PYTHONPATH=. $(BIN)/python tools/bench_hosts.py $(ARGS)
 
 bench-many-hosts: $(STAMP) ## time and memory while 100 simulated hosts stage and rehearse an upgrade (ARGS="--hosts 500")

@@ -2,7 +2,7 @@
 
 The playbook, `rolling_upgrade.yml`, follows the documented rolling procedure. A client writes and searches meanwhile.
 There are two clusters: one with documents of 1 KB, and a small one that also has an index without replicas.
-All ways take turns, and medians count. The upgrade with rehearsals runs only in the first round.
+All ways take turns, and medians count.
 The hosts are those of `make test-hosts`, and this needs root as well.
 """
 
@@ -12,6 +12,7 @@ import argparse
 import asyncio
 import json
 import os
+import re
 import ssl
 import subprocess
 import sys
@@ -35,6 +36,7 @@ from tests.hosts.rack import address, own_rack, temporary_rack
 from shardlift.demo.client import ClusterClient
 from shardlift.demo.probe import Probe
 from shardlift.demo.verify import verify_probe
+from shardlift.model import SubStep
 
 TARGET = "3.4.0"
 _BIN = Path(sys.executable).parent
@@ -42,11 +44,15 @@ _BIN = Path(sys.executable).parent
 _PROGRAM = os.environ.get("BENCH_PROGRAM", str(_BIN / "shardlift"))
 _LOOK_S = 0.25
 _BATCH = 5000
+_REHEARSED = re.compile(r"rehearses the start with \S+: (?:(\d+) min ?)?(?:([\d.]+) s)?$", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What one upgrade cost. `away_s`: how long each node did not answer. `parts_s`: where Shardlift's time went."""
+    """What one upgrade cost. `away_s`: how long each node did not answer. `parts_s`: where Shardlift's time went.
+
+    `rehearsals_s`: the longest of the rehearsals, which begin together.
+    """
 
     wall_s: float
     away_s: tuple[float, ...]
@@ -56,6 +62,7 @@ class Result:
     lost: int
     sent_bytes: int
     parts_s: Mapping[str, float] = field(default_factory=dict)
+    rehearsals_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,13 +203,22 @@ def run(books: Books, prepare: Callable[[Books, Path], list[str]], content: Cont
             result = asyncio.run(measure(books, content, prepare(books, folder), folder / "log"))
         except RuntimeError as error:
             sys.exit(f"{error}: {(folder / 'log').read_text()[-3000:]}")
-        said = [line for line in (folder / "log").read_text().splitlines() if line.startswith("the host of")]
-        print(*said, f"{prepare.__name__}: {result.wall_s:.0f} s", sep="\n", file=sys.stderr)
-        return result if prepare is by_playbook else replace(result, parts_s=profile(result.wall_s))
+        away = f"a node away for {fmean(result.away_s):.1f} s, {result.sent_bytes / 2**20:.0f} MiB sent"
+        print(f"{prepare.__name__}: {result.wall_s:.0f} s, {away}", file=sys.stderr)
+        if prepare is by_playbook:
+            return result
+        took = _REHEARSED.findall((folder / "log").read_text())
+        longest_s = max((60 * float(minutes or 0) + float(seconds or 0) for minutes, seconds in took), default=0.0)
+        return replace(result, parts_s=profile(result.wall_s), rehearsals_s=longest_s)
+
+
+def rehearsals_beside_start(result: Result) -> float:
+    start = f"{SubStep.NODE_START.value} {SubStep.NODE_START.title}"
+    return result.rehearsals_s / (result.parts_s[start] / len(HOSTS)) if result.rehearsals_s else 0.0
 
 
 def show(title: str, results: Mapping[str, Sequence[Result]]) -> None:
-    """Print medians, except for failures: each one counts."""
+    """Print medians, and their ratios to the playbook. Failures are sums: each one counts."""
     table = Table("", *results, title=title)
     middle: dict[str, Callable[[Result], float]] = {
         "wall, s": lambda one: one.wall_s,
@@ -212,7 +228,11 @@ def show(title: str, results: Mapping[str, Sequence[Result]]) -> None:
         "failed at the first try": lambda one: one.failed_at_first,
     }
     for name, value in middle.items():
-        table.add_row(name, *(f"{median(map(value, runs)):,.1f}" for runs in results.values()))
+        found = {way: median(map(value, runs)) for way, runs in results.items()}
+        base = found.get("playbook")
+        table.add_row(name, *(f"{one:,.1f}{f' ({one / base:.2f})' if base else ''}" for one in found.values()))
+    ratios = (median(map(rehearsals_beside_start, runs)) for runs in results.values())
+    table.add_row("rehearsals beside one start", *(f"{one:.1f}" if one else "" for one in ratios))
     table.add_row("failed after retries", *(str(sum(one.failed for one in runs)) for runs in results.values()))
     table.add_row("lost writes", *(str(sum(one.lost for one in runs)) for runs in results.values()), end_section=True)
     for part in dict.fromkeys(part for runs in results.values() for part in runs[0].parts_s):
@@ -242,7 +262,7 @@ def main() -> None:
         books = open_books(rack)
         for content in map(contents.__getitem__, given.clusters):
             results: dict[str, list[Result]] = defaultdict(list)
-            for way in [*given.ways, *[way for way in given.ways if way != "shardlift"] * (given.rounds - 1)]:
+            for way in given.ways * given.rounds:
                 results[way].append(run(books, ways[way], content))
             show(f"{content.documents:,} documents of {content.size_bytes} bytes", results)
 
