@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from shardlift.model import Strategy
@@ -39,6 +41,19 @@ async def test_the_same_copies_are_worth_a_short_wait_and_no_long_one(lab: Lab, 
     hold = next(row for row in now.steps if row.order == 4)
     assert (0 < hold.evidence.get("leases_waited_s", 0) <= renewed_after_s + 1) is waits
     assert (lab.copied["index-0"] < MIB) is waits
+
+
+async def test_a_renewal_that_is_always_near_does_not_hold_a_node_longer_than_the_copy_would(lab: Lab) -> None:
+    async def load_again() -> None:
+        while True:
+            lab.world.load_at_once("index-0", renewed_after_s=3)
+            await lab.clock.sleep(1)
+
+    lab.world.persistent[RECOVERY_LIMIT] = "20mb"
+    task, loading = await lab.submit(Strategy.IN_PLACE), asyncio.create_task(load_again())
+    now = await lab.crash_at("begun", task.total[1], 0)
+    loading.cancel()
+    assert 3 < next(row for row in now.steps if row.order == 4).evidence["leases_waited_s"] < 29
 
 
 async def test_shardlift_waits_for_a_limited_time_if_writes_go_on(lab: Lab) -> None:

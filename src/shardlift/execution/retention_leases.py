@@ -5,7 +5,7 @@ from __future__ import annotations
 from shardlift.errors import EngineError
 from shardlift.execution.context import StepContext
 from shardlift.model import RetainedCopy
-from shardlift.planning.lease_wait import behind_again, best_wait_s, copy_rate, size_bytes
+from shardlift.planning.lease_wait import behind_again, best_wait_s, copy_rate, copying_s, size_bytes
 from shardlift.readable import size
 
 _LOOK_S, _SOON_S = 2.0, 0.4  # between two looks, and the same when the renewal is near
@@ -20,6 +20,7 @@ async def wait_for_leases(ctx: StepContext) -> tuple[tuple[RetainedCopy, ...], d
     """
     begun_s, rate, limit_s = ctx.clock.elapsed_s(), 0.0, ctx.settings.retention_lease_timeout_s
     wait_s: float | None = None
+    worth_s = 0.0
     rebuilt: tuple[RetainedCopy, ...] = ()
     looks: list[tuple[float, tuple[RetainedCopy, ...]]] = []
     async for _ in ctx.rounds(limit_s, pause_last_s=_SOON_S):
@@ -34,6 +35,10 @@ async def wait_for_leases(ctx: StepContext) -> tuple[tuple[RetainedCopy, ...], d
             await ctx.report({"waiting_for": f"the cluster to answer: {error.message}"})
             continue
         if (wait_s := best_wait_s(rebuilt, rate)) is None:
+            break
+        # While one index gets new leases, others can fall behind again. Many short waits must pay as a whole.
+        worth_s = max(worth_s, copying_s(rebuilt, rate))
+        if ctx.clock.elapsed_s() - begun_s > worth_s:
             break
         await ctx.report(
             {

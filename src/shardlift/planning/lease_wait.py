@@ -35,6 +35,11 @@ def size_bytes(copies: Iterable[RetainedCopy]) -> int:
     return sum(max(one.bytes, (one.docs or one.behind) * _DOCUMENT_BYTES) for one in copies)
 
 
+def copying_s(copies: Iterable[RetainedCopy], bytes_per_s: float) -> float:
+    """Return how many seconds of waiting are as bad as the copying of these files."""
+    return _COPYING_COUNTS * size_bytes(copies) / bytes_per_s
+
+
 def renewed_within_s(copy: RetainedCopy) -> float:
     """Return the seconds until the next renewal. Each index has its own timer, and the last renewal shows its beat."""
     if copy.age_s is None:
@@ -46,7 +51,7 @@ def best_wait_s(copies: Iterable[RetainedCopy], bytes_per_s: float) -> float | N
     """Return the wait that saves the most time, None if each wait costs more than the copying that it saves."""
     saved_s, best_gain_s, best_s = 0.0, 0.0, None
     for copy in sorted((one for one in copies if one.rebuilt), key=renewed_within_s):
-        saved_s += _COPYING_COUNTS * size_bytes([copy]) / bytes_per_s
+        saved_s += copying_s([copy], bytes_per_s)
         if (gain_s := saved_s - renewed_within_s(copy)) > best_gain_s:
             best_gain_s, best_s = gain_s, renewed_within_s(copy)
     return best_s
