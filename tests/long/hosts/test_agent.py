@@ -84,6 +84,10 @@ sudo mkdir -p /run/systemd/system/opensearch.service.d
 printf '[Service]\\nRestart=always\\n' | sudo tee /run/systemd/system/opensearch.service.d/restart.conf
 sudo systemctl daemon-reload
 """
+AFTER_THE_AGENT = """
+while pgrep -f '/[a]gent-' >/dev/null; do sleep 0.1; done
+sudo find /run/shardlift-host /var/lib/shardlift-host /run/systemd/system -path '*shardlift*' 2>/dev/null; true
+"""
 LOCK = """
 cat >/tmp/lock.py
 sudo sh -c 'nohup python3 /tmp/lock.py >/dev/null 2>&1 &'
@@ -374,6 +378,27 @@ async def test_staging_waits_for_another_package_manager(agent, host):
     await asyncio.to_thread(host.run, "h1", free)
     await staging
     assert await agent.staged(PACKAGE, NEW) == {"deb"}
+
+
+async def test_nothing_is_left_of_a_download_that_was_cancelled(agent, host):
+    await agent.tidy("no-task")
+    host.run("h1", LOCK, LOCKS)
+    staging = asyncio.create_task(agent.stage(PACKAGE, NEW))
+    await asyncio.to_thread(host.run, "h1", "until pgrep -f '[a]gent-.* stage'; do sleep 0.1; done")
+    staging.cancel()
+    await agent.tidy("no-task")
+    host.run("h1", "sudo pkill -f /tmp/[l]ock.py; sudo rm /tmp/locked")
+    assert host.run("h1", AFTER_THE_AGENT) == ""
+
+
+@pytest.mark.parametrize("after_s", [0.02, 0.05, 0.1, 0.3, 1, 4])
+async def test_nothing_is_left_of_a_rehearsal_that_was_cancelled(agent, host, after_s):
+    await agent.stage(PACKAGE, NEW)
+    rehearsal = asyncio.create_task(agent.rehearse(UNIT, PACKAGE, NEW, {}))
+    await asyncio.sleep(after_s)
+    rehearsal.cancel()
+    await agent.tidy("no-task")
+    assert host.run("h1", AFTER_THE_AGENT) == ""
 
 
 async def test_a_full_disk_is_named_before_anything_is_installed(agent, host):

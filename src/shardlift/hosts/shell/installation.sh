@@ -367,6 +367,15 @@ installing() {
     tail -n 20 "$task/output" | while read -r one; do put output "$one"; done
 }
 
+end_verb() { # VERB: it goes on when its request has been cancelled, and would leave new files
+    for pid in $(grep -alzxF -- "$0" $(set +f && echo /proc/[0-9]*/cmdline) 2>/dev/null | cut -d / -f 3); do
+        test -O "/proc/$pid" && test "$(cut -d '' -f 2,3 "/proc/$pid/cmdline" | tr '\0' ' ')" = "$0 $1" || continue
+        kill "$pid" && set -- "$@" "$pid"
+    done 2>/dev/null
+    shift
+    for pid; do while_true 30 is_alive "$pid"; done
+}
+
 tidy() {
     ! is_running || fail "the installation $key still runs" "wait for its end: installing $key"
     for unit in $(ls "$task" 2>/dev/null | grep '\.service$'); do
@@ -383,10 +392,12 @@ tidy() {
     done
     systemctl reset-failed "shardlift-install-$key.service" 2>/dev/null
     rm -rf "$task"
+    end_verb rehearse
     systemctl stop 'shardlift-rehearsal-*' 2>/dev/null # which removes its files
     rm -rf "$REHEARSAL"
     test ! -d "$STATE/tasks" || rmdir "$STATE/tasks" 2>/dev/null || return 0 # another task needs the rest
     for unit in $(ls "$UNITS" | sed -n 's/\.service\.d$/.service/p'); do guard_off; done
+    end_verb stage
     rm -rf "$PACKAGES" "$UPLOADED"
     test ! -d "$STATE" || rmdir "$STATE"
 }
