@@ -69,6 +69,6 @@ def test_an_interruption_at_any_point_harms_nothing(host: AgentShell, then: str)
 
 def test_the_file_of_the_node_is_not_that_of_the_release(host: AgentShell) -> None:
     """Otherwise all lines of people would count as the vendor's, and go with the next release."""
-    look = f"{HERE} describe() {{ :; }}; name=elasticsearch.yml; version="
+    look = f"{HERE} describe_folders() {{ :; }}; name=elasticsearch.yml; version="
     assert host.run(f"{look}{NEW}; packaged_file") == "example: 1\n"
     assert "this host has no elasticsearch.yml of" in host.run(f"{look}{OLD}; packaged_file")

@@ -47,7 +47,7 @@ def host() -> Iterator[AgentShell]:
     with agent_shell() as made:
         made.program("systemctl", SYSTEMCTL)
         made.program("apt-config", 'cat "$HOST/settings"')
-        made.program("apt-mark", 'cat "$HOST/held" 2>/dev/null')
+        made.program("dpkg-query", 'test -e "$HOST/held" && echo hold || echo install')
         made.program("stat", "echo 0 755")  # only root can change each folder
         made.write("settings", SETTINGS)
         for name, text in HARMLESS.items():
