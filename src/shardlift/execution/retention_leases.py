@@ -20,11 +20,11 @@ async def wait_for_leases(ctx: StepContext) -> tuple[tuple[RetainedCopy, ...], d
     """
     begun_s, rate, limit_s = ctx.clock.elapsed_s(), 0.0, ctx.settings.retention_lease_timeout_s
     wait_s: float | None = None
-    worth_s = 0.0
+    worth_s, look_at_s = 0.0, begun_s
     rebuilt: tuple[RetainedCopy, ...] = ()
     looks: list[tuple[float, tuple[RetainedCopy, ...]]] = []
     async for _ in ctx.rounds(limit_s, pause_last_s=_SOON_S):
-        if looks and wait_s is not None and wait_s > 2 * _LOOK_S and ctx.clock.elapsed_s() < looks[-1][0] + _LOOK_S:
+        if ctx.clock.elapsed_s() < look_at_s:
             continue
         try:
             looks.append((ctx.clock.elapsed_s(), await ctx.engine.retained(ctx.node.name)))
@@ -40,6 +40,8 @@ async def wait_for_leases(ctx: StepContext) -> tuple[tuple[RetainedCopy, ...], d
         worth_s = max(worth_s, copying_s(rebuilt, rate))
         if ctx.clock.elapsed_s() - begun_s > worth_s:
             break
+        if wait_s > 2 * _LOOK_S:
+            look_at_s = looks[-1][0] + _LOOK_S
         await ctx.report(
             {
                 "waiting_for": f"the engine to renew the retention leases of {len(rebuilt)} shard copies, as it does "
