@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.engine import calls, parse
+from shardlift.engine import calls, parse, snapshots
 from shardlift.engine.calls import Call
 from shardlift.engine.transport import error_reason
 from shardlift.model import BackupSeen, CopyState, EngineKind, Health, ShardCopy, Version, VotingSeen
@@ -210,10 +210,10 @@ def test_settings_voting_and_snapshots(cluster: str) -> None:
         assert voting is not None
         assert (len(voting.config_ids), voting.excluded_names) == (1, frozenset())
     indices = parse.indices(read(cluster, "metadata"))
-    assert parse.snapshotted([read(cluster, "snapshots")], indices) == {"books", ".dotted-x"}
-    assert parse.snapshotted([], indices) == frozenset()
+    assert snapshots.snapshotted([read(cluster, "snapshots")], indices) == {"books", ".dotted-x"}
+    assert snapshots.snapshotted([], indices) == frozenset()
     assert parse.running_snapshots(read(cluster, "running_snapshots")) == 0
-    assert (parse.running_snapshots({}), parse.snapshotted([{}], indices)) == (0, frozenset())
+    assert (parse.running_snapshots({}), snapshots.snapshotted([{}], indices)) == (0, frozenset())
 
 
 def test_voting_exclusions_are_named() -> None:
@@ -231,7 +231,7 @@ def test_only_successful_snapshots_count() -> None:
             {"state": "IN_PROGRESS", "indices": ["pinned"]},
         ]
     }
-    assert parse.snapshotted([listing], indices) == {"books", "shut"}, "a closed index can be in a snapshot too"
+    assert snapshots.snapshotted([listing], indices) == {"books", "shut"}, "a closed index can be in a snapshot too"
 
 
 def test_the_newest_snapshot_of_an_index_has_its_end_and_its_failures() -> None:
@@ -244,7 +244,7 @@ def test_the_newest_snapshot_of_an_index_has_its_end_and_its_failures() -> None:
             {"snapshot": "d-other", "state": "SUCCESS", "indices": ["gone"]},
         ]
     }
-    details = parse.snapshot_details(
+    details = snapshots.snapshot_details(
         {
             "snapshots": [
                 {"snapshot": "b-old", "end_time_in_millis": 1000, "shards": {"failed": 0}},
@@ -254,12 +254,12 @@ def test_the_newest_snapshot_of_an_index_has_its_end_and_its_failures() -> None:
     )
     new = BackupSeen("a-new", datetime.fromtimestamp(2, UTC), 3)
     old = BackupSeen("b-old", datetime.fromtimestamp(1, UTC), 0)
-    assert parse.backups(listing, details, indices) == {"books": new, "lonely": old, "shut": old}
-    assert parse.backups(listing, {}, indices)["books"] == BackupSeen("a-new", None, None)
-    assert parse.newest_listed(listing, indices, 1) == ("a-new",)
-    assert parse.newest_listed(listing, indices, 9) == ("b-old", "a-new")
-    assert (parse.newer(old, new), parse.newer(new, old), parse.newer(None, old)) == (new, new, old)
-    assert parse.newer(new, BackupSeen("x", None, None)) == new
+    assert snapshots.backups(listing, details, indices) == {"books": new, "lonely": old, "shut": old}
+    assert snapshots.backups(listing, {}, indices)["books"] == BackupSeen("a-new", None, None)
+    assert snapshots.newest_listed(listing, indices, 1) == ("a-new",)
+    assert snapshots.newest_listed(listing, indices, 9) == ("b-old", "a-new")
+    assert (snapshots.newer(old, new), snapshots.newer(new, old), snapshots.newer(None, old)) == (new, new, old)
+    assert snapshots.newer(new, BackupSeen("x", None, None)) == new
 
 
 def test_settings_have_only_the_defaults_that_we_need() -> None:

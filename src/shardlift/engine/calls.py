@@ -12,10 +12,8 @@ _VOTING_TIMEOUT = "4s"  # an election takes about one second
 _FLUSH_PATIENCE_S = 120.0
 _STATE_PATIENCE_S = 50.0  # a master builds the mappings of all indices, though the filter drops them
 _PAUSE_S = 120
-_SNAPSHOT_PATIENCE_S = 30.0
 _SCROLL = "10m"
 _MISSING = frozenset({404})
-_FAILED = frozenset({500})
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,7 +186,6 @@ RUNNING_WORK = Call(
 )
 DANGLING = Call("GET", "/_dangling", {"filter_path": "dangling_indices.index_name,_nodes.failed"})
 RUNNING_SNAPSHOTS = Call("GET", "/_snapshot/_status", {"filter_path": "snapshots.snapshot"}, master=True)
-REPOSITORIES = Call("GET", "/_snapshot/_all", master=True)
 _RETAINED = "nodes.*.indices.shards.*.*."
 _RETAINED_FIELDS = ("docs.count", "store.size_in_bytes", "seq_no.global_checkpoint", "retention_leases.leases")
 CLIENT_REQUESTS = Call("GET", "/_tasks", {"nodes": "_local", "actions": "indices:data/*", "group_by": "none"})
@@ -265,49 +262,6 @@ def flush(*, synced: bool) -> Call:
     """A synced flush answers 409 if someone is writing to a copy. This only means that this copy gets no mark."""
     path = "/_flush/synced" if synced else "/_flush"
     return Call("POST", path, answers=frozenset({409}), patience_s=_FLUSH_PATIENCE_S)
-
-
-def snapshots(repository: str) -> Call:
-    """List names, states and indices of all snapshots. The repository has them in one file."""
-    fields = _fields("snapshots.", ("snapshot", "state", "indices"))
-    return Call("GET", f"{_repository(repository)}/_all", {"verbose": "false", "filter_path": fields}, master=True)
-
-
-def snapshot_details(repository: str, names: tuple[str, ...]) -> Call:
-    """Return details of some snapshots. The repository has one file for each."""
-    path = f"{_repository(repository)}/{','.join(quote(name, safe='') for name in names)}"
-    fields = _fields("snapshots.", ("snapshot", "end_time_in_millis", "shards.failed"))
-    return Call("GET", path, {"ignore_unavailable": "true", "filter_path": fields}, master=True)
-
-
-def all_snapshots(repository: str) -> Call:
-    """List every snapshot with all details."""
-    names = ("snapshot", "state", "indices", "start_time_in_millis", "end_time_in_millis", "shards", "version")
-    return Call("GET", f"{_repository(repository)}/_all", {"filter_path": _fields("snapshots.", names)}, master=True)
-
-
-def add_repository(name: str, settings: Mapping[str, str]) -> Call:
-    """The engine answers 500 if a node cannot use the location. No other node would answer anything else."""
-    body = {"type": "fs", "settings": dict(settings)}
-    return Call("PUT", _repository(name), body=body, answers=_FAILED, patience_s=_SNAPSHOT_PATIENCE_S, master=True)
-
-
-def take_snapshot(repository: str, name: str, indices: str, *, closed: bool) -> Call:
-    """Start a snapshot. The engine answers before it ends. `closed`: patterns also match closed indices."""
-    path = f"{_repository(repository)}/{quote(name, safe='')}"
-    body = {"indices": indices, "expand_wildcards": "all" if closed else "open"}
-    return Call("PUT", path, {"wait_for_completion": "false"}, body=body, master=True)
-
-
-def matching(indices: str, *, closed: bool) -> Call:
-    """Return a setting of each index that names and patterns match. The engine answers 404 for an unknown name."""
-    path = f"/{quote(indices, safe=',*')}/_settings/index.uuid"
-    return Call("GET", path, {"expand_wildcards": "all" if closed else "open"}, master=True)
-
-
-def delete_snapshot(repository: str, name: str) -> Call:
-    path = f"{_repository(repository)}/{quote(name, safe='')}"
-    return Call("DELETE", path, answers=frozenset({404}), patience_s=_SNAPSHOT_PATIENCE_S, master=True)
 
 
 def index(name: str) -> Call:
@@ -434,10 +388,6 @@ def create_documents(new: str, lines: str) -> Call:
 
 def _index(name: str) -> str:
     return f"/{quote(name, safe='')}"
-
-
-def _repository(name: str) -> str:
-    return f"/_snapshot/{quote(name, safe='')}"
 
 
 def recoveries(*, hidden_and_closed: bool) -> Call:

@@ -8,12 +8,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
-from datetime import UTC, datetime
 from typing import Any
 
 from shardlift.model import (
     AWARENESS,
-    BackupSeen,
     ClusterSettings,
     CopyState,
     Decision,
@@ -31,8 +29,6 @@ from shardlift.model import (
     ReindexTask,
     RetainedCopy,
     ShardCopy,
-    SnapshotSeen,
-    SnapshotState,
     Version,
     VotingSeen,
 )
@@ -392,91 +388,6 @@ def jobs(state: Json) -> frozenset[str]:
 def running_snapshots(body: Json) -> int:
     """Count the running snapshots in `_snapshot/_status`. A filter removes an empty list."""
     return len(body.get("snapshots", ()))
-
-
-def all_snapshots(body: Json) -> tuple[SnapshotSeen, ...]:
-    """Return a repository's snapshots. A state that Shardlift does not know, such as INCOMPATIBLE, counts as failed."""
-    return tuple(_snapshot(one) for one in body.get("snapshots", ()))
-
-
-def _snapshot(entry: Json) -> SnapshotSeen:
-    state = SnapshotState(entry["state"]) if entry["state"] in {*SnapshotState} else SnapshotState.FAILED
-    shards = entry.get("shards", {})
-    return SnapshotSeen(
-        name=entry["snapshot"],
-        state=state,
-        indices=tuple(entry["indices"]),
-        started_at=_moment(entry.get("start_time_in_millis")),
-        ended_at=None if state is SnapshotState.RUNNING else _moment(entry.get("end_time_in_millis")),
-        shards=shards.get("total", 0),
-        failed_shards=shards.get("failed", 0),
-        version=entry.get("version", ""),
-    )
-
-
-def _moment(millis: int | None) -> datetime | None:
-    return datetime.fromtimestamp(millis / 1000, UTC) if millis else None
-
-
-def listing(body: Json) -> Json:
-    """Check that a list of snapshots has the fields that the functions below need, and return it."""
-    for one in body.get("snapshots", ()):
-        _ = one["snapshot"], one["state"], one["indices"]
-    return body
-
-
-def snapshotted(listings: Iterable[Json], found: Iterable[IndexSeen]) -> frozenset[str]:
-    """Return the indices that are in a successful snapshot of any repository. `listings`: one per repository."""
-    safe = {
-        index
-        for listing in listings
-        for snapshot in listing.get("snapshots", ())
-        if snapshot["state"] == "SUCCESS"
-        for index in snapshot["indices"]
-    }
-    return frozenset(index.name for index in found if index.name in safe)
-
-
-def newest_listed(listing: Json, found: Iterable[IndexSeen], limit: int) -> tuple[str, ...]:
-    """Return the last `limit` finished snapshots of a repository with any of these indices, in the engine's order.
-
-    The engine sorts them by time, or by name if the repository has no times.
-    """
-    names = {index.name for index in found}
-    held = [one["snapshot"] for one in _finished(listing) if not names.isdisjoint(one["indices"])]
-    return tuple(held[-limit:])
-
-
-def snapshot_details(body: Json) -> dict[str, BackupSeen]:
-    """Return details by snapshot name, from `_snapshot/<repository>/<names>`."""
-    return {one["snapshot"]: _backup(one) for one in body.get("snapshots", ())}
-
-
-def _backup(entry: Json) -> BackupSeen:
-    return BackupSeen(
-        entry["snapshot"], _moment(entry.get("end_time_in_millis")), entry.get("shards", {}).get("failed")
-    )
-
-
-def backups(listing: Json, details: Mapping[str, BackupSeen], found: Iterable[IndexSeen]) -> dict[str, BackupSeen]:
-    """Return the newest finished snapshot of each index in one repository. `details`: of some of the snapshots."""
-    names = {index.name for index in found}
-    newest: dict[str, BackupSeen] = {}
-    for entry in _finished(listing):
-        backup = details.get(entry["snapshot"], BackupSeen(entry["snapshot"], None, None))
-        newest.update((name, newer(newest.get(name), backup)) for name in names.intersection(entry["indices"]))
-    return newest
-
-
-def newer(one: BackupSeen | None, other: BackupSeen) -> BackupSeen:
-    """Return the snapshot that ended later, or the second one if that is unknown."""
-    if one is None or one.ended_at is None:
-        return other
-    return one if other.ended_at is None or other.ended_at < one.ended_at else other
-
-
-def _finished(listing: Json) -> Iterator[Json]:
-    return (one for one in listing.get("snapshots", ()) if one["state"] in {"SUCCESS", "PARTIAL"})
 
 
 def running_work(body: Json) -> tuple[str, ...] | None:

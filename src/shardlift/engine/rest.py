@@ -17,18 +17,17 @@ from shardlift.engine.calls import Call
 from shardlift.engine.indices import RestIndices
 from shardlift.engine.protocol import Engine
 from shardlift.engine.readiness import read_readiness, templates
-from shardlift.engine.transport import Transport, error_reason
+from shardlift.engine.snapshots import RestSnapshots
+from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError, SameNameError
 from shardlift.model import (
     Access,
-    BackupSeen,
     ClusterSettings,
     CopyState,
     EngineKind,
     Explanation,
     Health,
     HealthSeen,
-    IndexSeen,
     Move,
     MoveVerdict,
     Node,
@@ -37,11 +36,9 @@ from shardlift.model import (
     Recovery,
     RetainedCopy,
     ShardCopy,
-    SnapshotSeen,
     Version,
     VotingSeen,
 )
-from shardlift.printed import request
 
 T = TypeVar("T")
 
@@ -51,20 +48,17 @@ _OWN_URL_S = 15.0  # a busy host may need seconds for the first TLS connection
 _TIMEOUT_S = 60.0  # for a call to an existing cluster, which may be large and far away
 _STATUS_OK = frozenset({401, 405})  # a password is missing, or Elasticsearch 8 has no root page: HTTP works
 _STATUS_NO_MASTER = 503
-_STATUS_REFUSED = 400
 _STATUS_FORBIDDEN = 403
-_STATUS_MISSING = 404
 _FIRST_VOTING = Version(7, 0, 0)
 _FIRST_VOTING_BY_NAME = Version(7, 8, 0)
 _PLAIN_FLUSH = Version(7, 6, 0)  # since then, a plain flush does the work of a synced one
 _FIRST_DANGLING = Version(7, 9, 0)
 # Answers that grow with the cluster. A thread reads them, or all other clusters would wait.
 _LARGE = (calls.ROUTING, calls.STATS_WITH_SIZES)
-_DETAILED_SNAPSHOTS = 10  # of each repository, because the engine reads a file for each
 _CLOSED_SHARDS = Version(7, 2, 0)  # before, a closed index has no shards, and a call that includes it fails
 
 
-class RestEngine(Engine):
+class RestEngine(RestSnapshots, Engine):
     """Implements `engine.protocol.Engine`.
 
     A long poll and a flush have more time than the transport gives each call. `refused` says which optional calls of
@@ -87,7 +81,7 @@ class RestEngine(Engine):
         at = datetime.now(UTC)
         state_call = calls.metadata(templates=readiness)
         health = await self.health()  # first, so that the call with more patience goes to a node that answers
-        members, routing, metadata, settings, stats, running, work, listings = await asyncio.gather(
+        members, routing, metadata, settings, stats, running, work = await asyncio.gather(
             self._members(),
             self._ask(calls.ROUTING, lambda state: (parse.copies(state), parse.node_names(state))),
             self._transport.ask(state_call),
@@ -96,7 +90,6 @@ class RestEngine(Engine):
             self._or_none(self._transport.ask(calls.STATS_WITH_SIZES)),
             self._or_none(self._ask(calls.RUNNING_SNAPSHOTS, parse.running_snapshots)),
             self._or_none(self._ask(calls.RUNNING_WORK, parse.running_work)),
-            self._or_none(self._snapshot_listings()) if backups else _nothing(),
         )
         copies, node_names = routing
         nodes, elected = members
@@ -104,14 +97,14 @@ class RestEngine(Engine):
         ids = {name: node_id for node_id, name in node_names.items()}
         indices = await asyncio.to_thread(_read, state_call, parse.indices, metadata)
         sizes = await asyncio.to_thread(_read, calls.STATS_WITH_SIZES, parse.sizes, stats)
-        dangling, newest = await asyncio.gather(self._dangling(nodes), self._backups(listings or {}, indices))
+        dangling = await self._dangling(nodes)
         ready = None
         if readiness:
             ready = await read_readiness(self._ask, nodes, _read(state_call, templates, metadata))
             settings = parse.with_masters_file(
                 settings, next((one.settings for one in ready.hosts if one.node == elected), {})
             )
-        return Observation(
+        seen = Observation(
             at=at,
             health=health,
             nodes=_read(calls.STATS, lambda body: parse.with_load(nodes, body), stats),
@@ -121,16 +114,16 @@ class RestEngine(Engine):
             settings=settings,
             voting=_read(state_call, parse.voting, metadata),
             running_snapshots=running,
-            snapshotted=None if listings is None else parse.snapshotted(listings.values(), indices),
+            snapshotted=None,
             running_work=work,
             dangling=dangling,
-            backups=newest,
             leaving=frozenset(
                 node_names[node_id] for node_id in _read(state_call, parse.leaving, metadata) if node_id in node_names
             ),
             jobs=_read(state_call, parse.jobs, metadata),
             readiness=ready,
         )
+        return await self._with_backups(seen) if backups else seen
 
     async def nodes(self) -> tuple[NodeSeen, ...]:
         return (await self._members())[0]
@@ -261,44 +254,7 @@ class RestEngine(Engine):
             return None
 
     async def recoveries(self) -> tuple[Recovery, ...]:
-        if not self._closed_have_shards:
-            self._closed_have_shards = not _before(await self._oldest_elasticsearch(), _CLOSED_SHARDS)
-        return await self._ask(calls.recoveries(hidden_and_closed=self._closed_have_shards), parse.recoveries)
-
-    async def add_repository(self, name: str, settings: Mapping[str, str]) -> None:
-        answer = await self._transport.ask(calls.add_repository(name, settings))
-        if "error" in answer:
-            raise EngineError(
-                f"{request('PUT /_snapshot/{}', name)}: {error_reason(answer, '')}", status=answer.get("status")
-            )
-
-    async def repositories(self) -> tuple[str, ...]:
-        return await self._ask(calls.REPOSITORIES, tuple)
-
-    async def snapshots(self, repository: str) -> tuple[SnapshotSeen, ...]:
-        try:
-            return await self._ask(calls.all_snapshots(repository), parse.all_snapshots)
-        except EngineError as error:
-            if error.status == _STATUS_MISSING:
-                return ()
-            raise
-
-    async def take_snapshot(self, repository: str, name: str, indices: str) -> None:
-        """If the engine gets the call twice, it answers that the snapshot exists already. That is a success.
-
-        The engine itself would save nothing, and call that a success too, if no index matches the patterns.
-        """
-        closed = not _before(await self._oldest_elasticsearch(), _CLOSED_SHARDS)
-        if indices != "*" and not await self._transport.ask(calls.matching(indices, closed=closed)):
-            raise EngineError(f"no index matches {indices}", status=_STATUS_MISSING)
-        try:
-            await self._transport.ask(calls.take_snapshot(repository, name, indices, closed=closed))
-        except EngineError as error:
-            if error.status != _STATUS_REFUSED or "already" not in error.message:
-                raise
-
-    async def delete_snapshot(self, repository: str, name: str) -> None:
-        await self._transport.ask(calls.delete_snapshot(repository, name))
+        return await self._ask(calls.recoveries(hidden_and_closed=await self._closed_count()), parse.recoveries)
 
     async def close(self) -> None:
         try:
@@ -319,29 +275,17 @@ class RestEngine(Engine):
         body = await self._transport.ask_node(node, calls.OWN_VERSION, timeout_s=_ANSWERS_WITHIN_S)
         return _read(calls.OWN_VERSION, lambda found: min(parse.versions(found)), body)
 
-    async def _snapshot_listings(self) -> dict[str, Any]:
-        """Return names, states and indices of all snapshots, by repository."""
-        repositories = await self.repositories()
-        listings = (self._ask(calls.snapshots(name), parse.listing) for name in repositories)
-        return dict(zip(repositories, await asyncio.gather(*listings), strict=True))
-
-    async def _backups(self, listings: dict[str, Any], indices: tuple[IndexSeen, ...]) -> dict[str, BackupSeen]:
-        """Return the newest snapshot of each index in any repository, without details if the engine has none."""
-        newest: dict[str, BackupSeen] = {}
-        for repository, listing in listings.items():
-            names = parse.newest_listed(listing, indices, _DETAILED_SNAPSHOTS)
-            call = calls.snapshot_details(repository, names)
-            details = await self._or_none(self._ask(call, parse.snapshot_details)) if names else None
-            found = parse.backups(listing, details or {}, indices)
-            newest.update((name, parse.newer(newest.get(name), backup)) for name, backup in found.items())
-        return newest
-
     async def _dangling(self, nodes: tuple[NodeSeen, ...]) -> tuple[str, ...] | None:
         """Return the dangling indices. None if some node is too old to list them."""
         if any(node.engine is EngineKind.ELASTICSEARCH and node.version < _FIRST_DANGLING for node in nodes):
             return None
         found: tuple[str, ...] | None = await self._or_none(self._ask(calls.DANGLING, parse.dangling))
         return found
+
+    async def _closed_count(self) -> bool:
+        if not self._closed_have_shards:
+            self._closed_have_shards = not _before(await self._oldest_elasticsearch(), _CLOSED_SHARDS)
+        return self._closed_have_shards
 
     async def _oldest_elasticsearch(self) -> Version | None:
         """Return the oldest Elasticsearch version in the cluster, or None if all nodes run OpenSearch."""
@@ -442,7 +386,3 @@ def _read(call: Call, read: Callable[[Any], T], body: Any) -> T:
 def _before(oldest: Version | None, first: Version) -> bool:
     """Return whether some node is older than `first`. `oldest`: None if no node runs Elasticsearch."""
     return oldest is not None and oldest < first
-
-
-async def _nothing() -> None:
-    return None

@@ -1,14 +1,13 @@
-"""Rules about the state of the cluster: healthy, stable, and backed up if the request asks for it."""
+"""Rules about the state of the cluster: healthy, stable, and not too busy."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import timedelta
 
 from shardlift.model import Finding, Health, NodeSeen, ShardCopy
 from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, warns
 from shardlift.planning.rules.unassigned import left_behind, unexplained_unassigned
-from shardlift.printed import command, request
+from shardlift.printed import request
 from shardlift.readable import some
 
 # Limits of the CSS load check, as its user guide gives them.
@@ -18,7 +17,6 @@ _CPU_PERCENT_MAX = 90
 _LOAD_PER_PROCESSOR_MAX = 0.8
 # A busy cluster nearly always has a few. With more, the master does not keep up.
 _PENDING_TASKS_MAX = 10
-_BACKUP_AGE_MAX = timedelta(days=2)
 
 
 def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
@@ -115,45 +113,6 @@ def no_running_work(rule_input: RuleInput) -> Iterator[Finding]:
             reason="an operation is running that a restart would interrupt",
             evidence=some(list(work)),
             remedy="wait until GET _tasks no longer lists it, or POST _tasks/<task>/_cancel; then try again",
-        )
-
-
-def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
-    """With `--backup-check`: every index is in a successful snapshot, including closed and system indices.
-
-    The rule reads the ten newest snapshots of each repository. It warns if the newest snapshot of an index is older
-    than two days or lacks shards.
-    """
-    if not rule_input.backup_check:
-        return
-    name = rule_input.cluster.name if rule_input.cluster.id else None  # the engine's own name is none of ours
-    take = f"run `{command('shardlift snapshot create {}', name)}`" if name else "take a snapshot with your own tool"
-    held, backups = rule_input.seen.snapshotted, rule_input.seen.backups
-    missing = sorted(index.name for index in rule_input.seen.indices if held is None or index.name not in held)
-    if missing:
-        partial = backups.get(missing[0])
-        found = (
-            f"{len(held or ())} indices are in one"
-            if partial is None
-            else f"{partial.snapshot} has only a part of {missing[0]}"
-        )
-        yield blocks(
-            some(missing),
-            reason=f"{len(missing)} indices are in no successful snapshot",
-            evidence="GET _snapshot/<repository>/_all did not answer" if held is None else found,
-            remedy=f"{take}, or send indices_backup_check false",
-        )
-    stale = {
-        name: f"{name}: {one.snapshot}, ended {one.ended_at:%Y-%m-%d %H:%M} UTC, {one.failed_shards} shards failed"
-        for name, one in sorted(backups.items())
-        if one.ended_at is not None and (rule_input.seen.at - one.ended_at > _BACKUP_AGE_MAX or one.failed_shards)
-    }
-    if stale:
-        yield warns(
-            some(list(stale)),
-            reason=f"the newest snapshot of {len(stale)} indices is old or lacks shards",
-            evidence=some(list(stale.values())),
-            remedy=take,
         )
 
 

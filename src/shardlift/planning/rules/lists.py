@@ -8,6 +8,7 @@ from dataclasses import replace
 from shardlift.model import Finding, Node, TaskKind
 from shardlift.planning.rules import (
     availability,
+    backups,
     cluster_state,
     disks,
     hosts,
@@ -71,7 +72,7 @@ PLAN_RULES: tuple[Rule, ...] = (
     leftovers.no_leftover_excludes,
     cluster_state.no_running_snapshot,
     cluster_state.no_running_work,
-    cluster_state.indices_backed_up,
+    backups.indices_backed_up,
     cluster_state.load_low,
     placement.dangling_indices,
     placement.searchable_snapshots,
@@ -94,7 +95,7 @@ ALONE = frozenset(
         hosts.plugins_available,
         next_start.node_can_start,
         readiness.certificates_valid,
-        cluster_state.indices_backed_up,
+        backups.indices_backed_up,
         leftovers.no_archived_settings,
     )
 )
