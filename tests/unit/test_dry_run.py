@@ -204,7 +204,7 @@ def test_forced_awareness_with_one_zone_missing_and_one_node_in_the_zone():
     assert result.ends, "the copy in the other zone stays"
     assert "warn" in severities
     assert "awareness" in text
-    assert "number_of_replicas" in text
+    assert "add a data node with the same zone" in text
 
 
 def test_a_closed_index_blocks_and_the_remedy_opens_it():

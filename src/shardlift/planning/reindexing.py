@@ -24,8 +24,10 @@ from shardlift.model import (
     Version,
     free_at_low,
 )
+from shardlift.planning.changes import delete_index
 from shardlift.planning.recovery_rate import Load
 from shardlift.planning.rules.rule_input import blocks, put_index
+from shardlift.planning.system_indices import disposable, is_system, rebuild_by_engine
 from shardlift.planning.versions import cannot_open, oldest_index
 from shardlift.printed import request
 from shardlift.readable import size
@@ -36,8 +38,6 @@ _FIRST_WITHOUT_TYPES = Version(7, 0, 0)  # `_reindex` of 6.8 keeps the types tha
 _FIRST_MODIFY = Version(7, 16, 0)  # OpenSearch has no `_data_stream/_modify`
 _NAME_MAX_BYTES = 255
 _OWN_NAME = re.compile(r"(\.?)rebuilt-\d+-(.+)")
-# Results of ended tasks of the engine. Only the client that started such a task reads them, soon after.
-_DISPOSABLE = frozenset({".tasks"})
 # The engine sets these itself, or refuses them for a new index.
 _NOT_COPIED = re.compile(
     r"archived\..*|index\.(uuid|creation_date|provided_name|history\.uuid|version\..*|resize\..*|shrink\..*|blocks\..*"
@@ -46,7 +46,9 @@ _NOT_COPIED = re.compile(
 )
 # These would change the documents again while they are copied, or let a lifecycle policy act on a half-filled index.
 _LATE = frozenset({"index.default_pipeline", "index.final_pipeline", "index.lifecycle.name"})
-_OTHER_BLOCKS = tuple(f"index.blocks.{kind}" for kind in ("read_only", "read_only_allow_delete", "read", "metadata"))
+# Only an index that is paused and closed can stop following.
+_UNFOLLOW = ("POST {}/_ccr/pause_follow", "POST {}/_close", "POST {}/_ccr/unfollow", "POST {}/_open")
+_OTHER_BLOCKS = tuple(f"index.blocks.{kind}" for kind in ("metadata", "read_only", "read_only_allow_delete", "read"))
 
 
 def too_old(seen: Observation, image: Image) -> tuple[IndexSeen, ...]:
@@ -70,7 +72,7 @@ def plan_rebuilds(seen: Observation, image: Image, bodies: Mapping[str, IndexBod
     for index in sorted(too_old(seen, image), key=lambda one: (sizes[one.name] or 0, one.name)):
         body = bodies.get(index.name, IndexBody(index.name))
         size_bytes = sizes[index.name]
-        if index.name in _DISPOSABLE:
+        if disposable(index):
             rebuilds.append(Rebuild(index.name, None, size_bytes, blocks_writes=False))
             continue
         problem = next(_problems(seen, index, body, oldest), None)
@@ -165,7 +167,7 @@ def _size_bytes(seen: Observation, index: str) -> int | None:
 
 def _problems(seen: Observation, index: IndexSeen, body: IndexBody, oldest: NodeSeen) -> Iterator[Finding]:
     """Yield each reason why Shardlift cannot build this index again."""
-    for reason, evidence, remedy in (*_state(seen, index), *_kind(index, oldest), *_content(index, body, oldest)):
+    for reason, evidence, remedy in (*_state(seen, index), *_kind(index, seen), *_content(index, body, oldest)):
         yield blocks(
             index.name,
             reason=f"Shardlift cannot rebuild this index: {reason}",
@@ -180,15 +182,12 @@ def _state(seen: Observation, index: IndexSeen) -> Iterator[tuple[str, str, str]
         yield (
             "it is closed",
             "state close",
-            f"{request('POST {}/_open', index.name)}, then try again, or {request('DELETE {}', index.name)}",
+            f"{request('POST {}/_open', index.name)}, then try again; or {delete_index(index.name)}",
         )
-    for key in _OTHER_BLOCKS:
-        if index.settings.get(key) == "true":
-            yield (
-                "a block forbids it",
-                f"{key} is true",
-                f"{put_index(index.name, key, None)}, then try again",
-            )
+    if found := [key for key in _OTHER_BLOCKS if index.settings.get(key) == "true"]:
+        # With a block of its metadata, the engine accepts only a request that lifts such a block, and nothing else.
+        lifts = " and ".join(put_index(index.name, key, None) for key in found)
+        yield "a block forbids it", f"{' and '.join(found)}: true", f"{lifts}, then try again"
     missing = [
         group
         for group, copies in seen.groups.items()
@@ -206,12 +205,12 @@ def _state(seen: Observation, index: IndexSeen) -> Iterator[tuple[str, str, str]
         )
 
 
-def _kind(index: IndexSeen, oldest: NodeSeen) -> Iterator[tuple[str, str, str]]:
+def _kind(index: IndexSeen, seen: Observation) -> Iterator[tuple[str, str, str]]:
     if index.searchable_snapshot:
         yield (
             "it is a searchable snapshot",
             f"index.store.type is {index.settings['index.store.type']}",
-            f"restore it from its snapshot as a normal index, then {request('DELETE {}', index.name)} and try again",
+            f"restore it from its snapshot as a normal index; only then {delete_index(index.name)}",
         )
     if index.frozen:
         yield (
@@ -223,20 +222,10 @@ def _kind(index: IndexSeen, oldest: NodeSeen) -> Iterator[tuple[str, str, str]]:
         yield (
             "it follows an index of another cluster",
             "a CCR follower",
-            f"{request('POST {}/_ccr/unfollow', index.name)}, or DELETE it",
+            f"to make it a normal index for good: {', '.join(request(one, index.name) for one in _UNFOLLOW)}",
         )
-    if index.system and oldest.engine is EngineKind.ELASTICSEARCH:
-        yield (
-            "it is a system index, which the engine itself rebuilds",
-            "marked `system` in the cluster state",
-            "POST _migration/system_features, then wait until GET _migration/system_features shows no more to do",
-        )
-    elif index.system:
-        yield (
-            "it is a system index, and only its plugin knows how to rebuild it",
-            "marked `system` in the cluster state",
-            f"as administrator, copy it to another index, {request('DELETE {}', index.name)}, and copy it back",
-        )
+    if is_system(index):
+        yield "it is a system index", "the engine or a plugin keeps its own data there", rebuild_by_engine(index, seen)
 
 
 def _content(index: IndexSeen, body: IndexBody, oldest: NodeSeen) -> Iterator[tuple[str, str, str]]:
@@ -245,21 +234,21 @@ def _content(index: IndexSeen, body: IndexBody, oldest: NodeSeen) -> Iterator[tu
         yield (
             "it does not keep whole documents",
             f"_source is {dict(source)}",
-            f"fill a new index from where the documents came from, then {request('DELETE {}', index.name)}",
+            f"fill a new index from where the documents came from; only then {delete_index(index.name)}",
         )
     modifies = oldest.engine is EngineKind.ELASTICSEARCH and oldest.version >= _FIRST_MODIFY
     if body.data_stream is not None and not modifies:
         yield (
             f"{oldest.engine} {oldest.version} cannot exchange an index of a data stream",
             f"it belongs to the data stream {body.data_stream}",
-            "POST _reindex into another data stream, or wait until the retention deletes the index",
+            "reindex it into another data stream, or wait until the retention deletes the index",
         )
     name = new_name(index.name, oldest.version)
     if len(name.encode()) > _NAME_MAX_BYTES:
         yield (
             "its new name would be too long",
             name,
-            f"POST _reindex into an index with a shorter name, then {request('DELETE {}', index.name)}",
+            f"reindex it into an index with a shorter name; only then {delete_index(index.name)}",
         )
 
 

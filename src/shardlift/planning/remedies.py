@@ -4,11 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from shardlift.model import AWARE_OF, IndexSeen, Strategy, TaskKind
-from shardlift.planning.rules.rule_input import RuleInput, put_index, put_settings
+from shardlift.model import ALLOCATION_ENABLE, AWARE_OF, IndexSeen, Strategy, TaskKind
+from shardlift.planning.allocation.filters import Filter, filters_of
+from shardlift.planning.allocation.limits import whole
+from shardlift.planning.changes import change_indices, change_settings, delete_index, lift_settings
+from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.printed import request
 
 _NO_ROOM = frozenset({"data_role", "data_tier", "disk_threshold", "no_node"})
+_INDEX_LIMIT = "index.routing.allocation.total_shards_per_node"
+_CLUSTER_LIMIT = "cluster.routing.allocation.total_shards_per_node"
+_FOR_NOW = "; note the present values, and set them again after the task"
 
 
 def remedy(rule_input: RuleInput, name: str, decider: str) -> str:
@@ -36,74 +42,76 @@ def _or_in_place(rule_input: RuleInput) -> str:
     return "" if rule_input.moves_last_copies else rule_input.or_strategy(Strategy.IN_PLACE)
 
 
-def _own(index: IndexSeen | None, prefix: str) -> list[str]:
-    found = () if index is None else sorted(index.settings.items())
-    return [key for key, value in found if key.startswith(prefix) and value]
-
-
-def _clear(rule_input: RuleInput, key: str) -> str:
-    """Return the request that removes a cluster setting, or overrides one from a configuration file."""
-    settings = rule_input.seen.settings
-    layer = next((one for one in ("transient", "persistent") if key in settings.layer(one)), None)
-    return put_settings(layer or "persistent", key, None if layer else "")
-
-
 def _filter(rule_input: RuleInput, name: str, index: IndexSeen | None) -> str:
-    keys = [
-        key
-        for kind in ("require", "include", "exclude")
-        for key in _own(index, f"index.routing.allocation.{kind}.")
-        if not key.startswith(f"index.routing.allocation.{kind}._tier")
-    ]
-    if keys:
-        return " and ".join(put_index(name, key, None) for key in keys) + ", or let the filter match more nodes"
-    settings = rule_input.seen.settings
-    kinds = tuple(f"cluster.routing.allocation.{kind}." for kind in ("require", "include", "exclude"))
-    keys = sorted(
-        key
-        for key in {*settings.persistent, *settings.transient, *settings.defaults}
-        if key.startswith(kinds) and settings.effective(key)
+    """Remove the filters that close a data node. Others do no harm, and the task's own exclusions must stay."""
+    settings, own = rule_input.seen.settings, rule_input.own_tokens
+    of_index = _closing(rule_input, filters_of(index.settings if index else {}, "index"))
+    of_cluster = _closing(
+        rule_input, filters_of({**settings.defaults, **settings.persistent, **settings.transient}, "cluster")
     )
-    return " and ".join(_clear(rule_input, key) for key in keys) or "remove the allocation filters"
+    ours = {key: ",".join(word for word in found if word in own) for key, found in of_cluster.items()}
+    kept, gone = {key: left for key, left in ours.items() if left}, [key for key, left in ours.items() if not left]
+    requests = [
+        *([change_indices([name], dict.fromkeys(of_index))] if of_index else []),
+        *([lift_settings(settings, dict.fromkeys(gone, ""))] if gone else []),
+        *([change_settings(settings, kept)] if kept else []),
+    ]
+    more = "let the allocation filters match more nodes"
+    return f"{more}, or {' and '.join(requests)}{_FOR_NOW}" if requests else more
+
+
+def _closing(rule_input: RuleInput, filters: tuple[Filter, ...]) -> dict[str, tuple[str, ...]]:
+    """Return the settings of these filters that keep copies off a data node, each with its words."""
+    nodes = [node for node in rule_input.seen.nodes if node.holds_data]
+    found = {}
+    for one in filters:
+        for key, words in one.terms:
+            foreign = tuple(word for word in words if word not in rule_input.own_tokens)
+            # One term of `include` is enough for a node, so these terms only go together.
+            asked = one if one.kind == "include" else Filter(one.scope, one.kind, ((key, foreign),))
+            if foreign and any(asked.objection(node) for node in nodes):
+                found[f"{one.scope}.routing.allocation.{one.kind}.{key}"] = words
+    return found
 
 
 def _shards_limit(rule_input: RuleInput, name: str, index: IndexSeen | None) -> str:
-    key = "index.routing.allocation.total_shards_per_node"
-    data = sum(node.holds_data for node in rule_input.seen.nodes)
-    if index is not None and index.settings.get(key):
-        now = index.settings[key]
-        needed = -(-index.primaries * (index.replicas + 1) // max(data - 1, 1))
-        more = max(needed, int(now) + 1 if now.isdecimal() else needed)
-        return f"{put_index(name, key, more)}, or {put_index(name, key, None)}"
-    return _clear(rule_input, "cluster.routing.allocation.total_shards_per_node")
+    """A higher limit may not be enough: the engine does not rearrange other copies to make room."""
+    settings = rule_input.seen.settings
+    requests = []
+    if index is not None and whole(index.settings.get(_INDEX_LIMIT)):
+        requests.append(change_indices([name], {_INDEX_LIMIT: None}))
+    if 0 < whole(settings.effective(_CLUSTER_LIMIT)) < len(rule_input.seen.shards):
+        requests.append(lift_settings(settings, {_CLUSTER_LIMIT: -1}))
+    return f"add a data node, or {' and '.join(requests)}{_FOR_NOW}" if requests else "add a data node"
 
 
 def _enable(rule_input: RuleInput, name: str, index: IndexSeen | None) -> str:
     key = "index.routing.allocation.enable"
-    if index is not None and index.settings.get(key):
-        return put_index(name, key, None)
-    return _clear(rule_input, "cluster.routing.allocation.enable")
+    if index is not None and index.settings.get(key, "all").lower() != "all":
+        return change_indices([name], {key: None})
+    return lift_settings(rule_input.seen.settings, {ALLOCATION_ENABLE: "all"})
 
 
 def _data_tier(_rule_input: RuleInput, name: str, index: IndexSeen | None) -> str:
-    keys = [key for kind in ("require", "include") for key in _own(index, f"index.routing.allocation.{kind}._tier")]
-    clear = " and ".join(put_index(name, key, None) for key in keys)
-    return f"add a node to that tier, or {clear} until the task is done"
+    tiers = tuple(f"index.routing.allocation.{kind}._tier" for kind in ("require", "include", "exclude"))
+    keys = [key for key, value in sorted(index.settings.items() if index else ()) if key.startswith(tiers) and value]
+    add = "add a node to that tier"
+    return f"{add}, or {change_indices([name], dict.fromkeys(keys))}{_FOR_NOW}" if keys else add
 
 
-def _awareness(rule_input: RuleInput, name: str, index: IndexSeen | None) -> str:
-    attributes = rule_input.seen.settings.effective(AWARE_OF)
-    fewer = max((index.replicas if index else 1) - 1, 0)
-    return (
-        f"add a data node with another value of {attributes}, or {put_index(name, 'index.number_of_replicas', fewer)} "
-        "until the task is done"
-    )
+# Fewer replicas are no remedy for the next three: a last copy still could not move, and another one would be lost.
 
 
-def _same_shard(rule_input: RuleInput, name: str, index: IndexSeen | None) -> str:
-    data = sum(node.holds_data for node in rule_input.seen.nodes)
-    fewer = min(max((index.replicas if index else 1) - 1, 0), max(data - 2, 0))
-    return f"add a data node, or {put_index(name, 'index.number_of_replicas', fewer)} until the task is done"
+def _awareness(rule_input: RuleInput, _name: str, _index: IndexSeen | None) -> str:
+    return f"add a data node with the same {rule_input.seen.settings.effective(AWARE_OF)} as the node of the copy"
+
+
+def _same_shard(_rule_input: RuleInput, _name: str, _index: IndexSeen | None) -> str:
+    return "add a data node"
+
+
+def _node_version(rule_input: RuleInput, _name: str, _index: IndexSeen | None) -> str:
+    return f"add a data node with the same version as the node of the copy{_or_in_place(rule_input)}"
 
 
 def _disk(rule_input: RuleInput, _name: str, _index: IndexSeen | None) -> str:
@@ -113,16 +121,8 @@ def _disk(rule_input: RuleInput, _name: str, _index: IndexSeen | None) -> str:
     )
 
 
-def _node_version(rule_input: RuleInput, name: str, _index: IndexSeen | None) -> str:
-    return (
-        f"add a data node with the target version, or {put_index(name, 'index.number_of_replicas', 0)} until "
-        f"the task is done{_or_in_place(rule_input)}"
-    )
-
-
 def _closed(rule_input: RuleInput, name: str, _index: IndexSeen | None) -> str:
-    opened, deleted = request("POST {}/_open", name), request("DELETE {}", name)
-    return f"{opened} and wait for green, or {deleted}{_or_in_place(rule_input)}"
+    return f"{request('POST {}/_open', name)} and wait for green{_or_in_place(rule_input)}, or {delete_index(name)}"
 
 
 def _no_primary(_rule_input: RuleInput, name: str, _index: IndexSeen | None) -> str:

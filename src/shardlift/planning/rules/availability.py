@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
-from shardlift.model import Finding, Strategy, TaskKind
+from shardlift.model import Finding, IndexSeen, Strategy, TaskKind
+from shardlift.planning.changes import change_indices
 from shardlift.planning.roles import expected_data, expected_masters
 from shardlift.planning.rules.leftovers import foreign_excludes
 from shardlift.planning.rules.placement import evacuation_room
-from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.unassigned import left_behind
 from shardlift.planning.safety import (
     MASTERS_MIN,
@@ -20,6 +21,7 @@ from shardlift.planning.safety import (
     shard_names,
 )
 from shardlift.planning.votes import expected_electorate, moved_masters, temporary_master_problem
+from shardlift.printed import request
 from shardlift.readable import counted, some
 
 # The CSS contract: fewer data nodes than this cannot be upgraded through it (CSS.0074), because it empties each node.
@@ -90,12 +92,13 @@ def not_leaving(rule_input: RuleInput) -> Iterator[Finding]:
     Two operations on one node would wait for each other, or one would start what the other has stopped.
     """
     for node in rule_input.to_stop:
-        if node.name in rule_input.seen.leaving:
+        if node.name in rule_input.seen.leaving and node.name in rule_input.seen.members:
+            ended = request("DELETE _nodes/{}/shutdown", rule_input.seen.members[node.name].id)
             yield blocks(
                 node.name,
                 reason="another operation has announced that the node will shut down",
                 evidence="GET _nodes/shutdown lists it",
-                remedy="wait until that operation ends, then DELETE _nodes/<node id>/shutdown, and try again",
+                remedy=f"wait until that operation ends, then {ended}, and try again",
             )
     member = None if rule_input.node is None else rule_input.seen.node(rule_input.node.name)
     if member is None:
@@ -213,7 +216,7 @@ def last_started_copy(rule_input: RuleInput) -> Iterator[Finding]:
     other = ", or leave out --no-migrate-data" if rule_input.unsaved else rule_input.or_strategy(Strategy.AUTO)
     for node in rule_input.to_stop:
         if alone := single_copies(rule_input, node.name):
-            yield only_copies(node.name, shard_names(alone), other)
+            yield only_copies(node.name, shard_names(alone), rule_input.seen.indices, other)
 
 
 def single_copies(rule_input: RuleInput, node: str) -> frozenset[Shard]:
@@ -244,20 +247,28 @@ def writes_go_on(rule_input: RuleInput) -> Iterator[Finding]:
             some(waiting),
             reason="writes to these indices fail while a node is away, because they wait for all copies",
             evidence=f"{_ACTIVE} of {waiting[0]} needs each copy",
-            remedy=f"{put_index(waiting[0], _ACTIVE, None)} until the task is done",
+            remedy=f"{change_indices(waiting, {_ACTIVE: None})} until the task is done",
         )
 
 
-def only_copies(node: str, alone: list[str], other: str = "") -> Finding:
+def only_copies(node: str, alone: list[str], indices: Iterable[IndexSeen] = (), other: str = "") -> Finding:
     """Return the finding of `last_started_copy` about shards (`index[number]`) that only this node has started.
 
-    `other`: the end of the remedy, with another way out.
+    `indices`: those that are known to exist. One that wants replicas already needs no request, which could only lower
+    their number. `other`: the end of the remedy, with another way out.
     """
-    index = alone[0].rpartition("[")[0]
+    names = {shard.rpartition("[")[0] for shard in alone}
+    bare = sorted((one for one in indices if one.name in names and not one.replicas), key=lambda one: one.name)
+    fixed, expanding = ([one.name for one in bare if one.expands is expands] for expands in (False, True))
+    requests = [
+        *([change_indices(fixed, {"index.number_of_replicas": 1})] if fixed else []),
+        *([change_indices(expanding, {"index.auto_expand_replicas": "1-1"})] if expanding else []),
+    ]
     return blocks(
         node,
         reason=f"{len(alone)} shards have no other started copy",
         evidence=some(alone),
-        remedy=f"{put_index(index, 'index.number_of_replicas', 1)} for each of these indices and wait for green{other}",
+        remedy=f"{' and '.join(requests) or 'let each of them have a replica on another node'}, and wait for green"
+        + other,
         rule="last_started_copy",
     )

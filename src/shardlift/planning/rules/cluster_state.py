@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from shardlift.model import Finding, Health, NodeSeen, ShardCopy
-from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, warns
-from shardlift.planning.rules.unassigned import left_behind, unexplained_unassigned
+from shardlift.model import Finding, Health, NodeSeen, Observation, ShardCopy
+from shardlift.planning.changes import keep_replicas
+from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.rules.unassigned import left_behind, unexplained_unassigned, waits_for_node
 from shardlift.printed import request
 from shardlift.readable import some
 
@@ -34,7 +35,8 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
         yield blocks(
             reason="the cluster is red: primaries are missing",
             evidence=some(lost) or "health says red",
-            remedy="start the nodes that hold them, or restore or DELETE their indices; then try again",
+            remedy="start the nodes that hold them, then try again; or, if their disks are lost, restore these indices "
+            "from a snapshot, which deletes all that was written to them since",
         )
         return
     moving = health.initializing or (health.relocating and rule_input.node is None)
@@ -53,9 +55,22 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
         yield blocks(
             reason=f"{len(unexplained)} shard copies are unassigned, and mixed node versions are not the reason",
             evidence=some(shown),
-            remedy=f"{request('GET _cluster/allocation/explain', body=copy)} says why; fix that, or "
-            f"{put_index(one.index, 'index.number_of_replicas', 0)} if nobody needs the copy",
+            remedy=f"{request('GET _cluster/allocation/explain', body=copy)} says why; fix that"
+            + _surplus_replicas(rule_input.seen, one.index),
         )
+
+
+def _surplus_replicas(seen: Observation, name: str) -> str:
+    """Return the end of a remedy that gives up the unassigned replicas of the index, if that costs no other copy."""
+    index = next((one for one in seen.indices if one.name == name), None)
+    groups = [copies for (owner, _), copies in seen.groups.items() if owner == name]
+    placed = {sum(copy.node is not None and not copy.search_only for copy in copies) - 1 for copies in groups}
+    if index is None or len(placed) > 1 or any(waits_for_node(copy) for copies in groups for copy in copies):
+        return ""
+    (replicas,) = placed
+    if not 0 <= replicas < index.replicas:
+        return ""
+    return f", or {keep_replicas(index, replicas)}, which keeps each copy that is started"
 
 
 def _unexplained(rule_input: RuleInput) -> list[ShardCopy]:
@@ -92,7 +107,7 @@ def no_running_snapshot(rule_input: RuleInput) -> Iterator[Finding]:
         yield blocks(
             reason="nobody knows whether a snapshot is running" if unknown else "a snapshot is running",
             evidence="GET _snapshot/_status did not answer" if unknown else f"{running} running",
-            remedy="wait until GET _snapshot/_status answers with an empty list, or DELETE the running snapshot",
+            remedy="wait until GET _snapshot/_status answers with an empty list",
         )
 
 
@@ -112,7 +127,7 @@ def no_running_work(rule_input: RuleInput) -> Iterator[Finding]:
         yield blocks(
             reason="an operation is running that a restart would interrupt",
             evidence=some(list(work)),
-            remedy="wait until GET _tasks no longer lists it, or POST _tasks/<task>/_cancel; then try again",
+            remedy="wait until GET _tasks no longer lists it, then try again",
         )
 
 

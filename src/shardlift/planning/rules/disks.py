@@ -103,8 +103,8 @@ def disk_room(rule_input: RuleInput) -> Iterator[Finding]:
                 node.name,
                 reason="the disks of the other nodes have no room for the data of this node",
                 evidence=problem,
-                remedy="DELETE indices that nobody needs, or add a data node"
-                + rule_input.or_strategy(Strategy.IN_PLACE),
+                remedy=f"add a data node{rule_input.or_strategy(Strategy.IN_PLACE)}, "
+                "or delete indices that nobody needs",
             )
 
 
@@ -165,8 +165,8 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
             if free is not None and needed is not None
             else "the node may take no replicas: its disk usage is unknown",
             evidence=f"{_room(free, total)}, {WATERMARK_LOW} is {watermark_low(settings)}",
-            remedy="DELETE indices that nobody needs, or add a data node; "
-            f"if the disk is large enough, raise {WATERMARK_LOW} and the watermarks above it (PUT _cluster/settings)",
+            remedy=f"add a data node; or, if the disk is large enough, raise {WATERMARK_LOW} and the watermarks above "
+            "it; or delete indices that nobody needs",
         )
 
 

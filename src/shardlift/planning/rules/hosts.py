@@ -6,8 +6,10 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 from shardlift.model import EngineKind, Finding, HostReport, Image, IndexSeen, Version
+from shardlift.planning.changes import delete_index
 from shardlift.planning.rules.next_start import host_quiet
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.planning.system_indices import disposable, is_system, rebuild_by_engine
 from shardlift.planning.versions import cannot_open, hop_allowed, opens_read_only
 from shardlift.printed import command, request
 from shardlift.readable import some
@@ -72,7 +74,7 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
             some(candidates),
             reason="these nodes run a release candidate, and there is no supported upgrade from one",
             evidence="GET _nodes shows a version such as 9.0.0-rc1",
-            remedy="create a new cluster of a finished release, and copy the indices there (POST _reindex)",
+            remedy="create a new cluster of a finished release, and copy the indices there with the reindex API",
         )
     yield from _third_version(rule_input, {version for engine, version in seen if engine is EngineKind.ELASTICSEARCH})
     # The default distribution of Elasticsearch has X-Pack, and each of its nodes has this attribute.
@@ -81,7 +83,7 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
         yield blocks(
             reason="Elasticsearch with X-Pack cannot go to OpenSearch in a rolling upgrade",
             evidence=f"OpenSearch cannot read the licence in the cluster state; nodes with X-Pack: {some(licensed)}",
-            remedy="create a new OpenSearch cluster, and restore a snapshot there, or copy the indices (POST _reindex)",
+            remedy="create a new OpenSearch cluster, and restore a snapshot there, or reindex from the old one",
         )
 
 
@@ -118,13 +120,18 @@ def index_compatible(rule_input: RuleInput) -> Iterator[Finding]:
 def _rebuild(rule_input: RuleInput, index: IndexSeen) -> str:
     """Return how the target could open the index. Shardlift rebuilds indices only in clusters that it knows."""
     cluster, name = rule_input.cluster, index.name
-    block = opens_read_only(rule_input.image, index) and not index.system
-    read_only = f"; or {request('PUT {}/_block/write', name)}, if nobody writes to it any more" if block else ""
-    delete = request("DELETE {}", name)
-    if not cluster.id:
-        return f"copy it into a new index before the upgrade (POST _reindex), then {delete}{read_only}"
-    rebuilds = f"`{command('shardlift reindex {} --for {}', cluster.name, rule_input.image.reference)}` rebuilds it"
-    return f"{rebuilds}; or {delete}{read_only}"
+    if is_system(index) and not (cluster.id and disposable(index)):
+        return rebuild_by_engine(index, rule_input.seen)
+    ways = (
+        f"`{command('shardlift reindex {} --for {}', cluster.name, rule_input.image.reference)}` rebuilds it"
+        if cluster.id
+        else "reindex it into a new index; Shardlift can do that after `shardlift cluster adopt NAME URL`"
+    )
+    if is_system(index):
+        return ways
+    if opens_read_only(rule_input.image, index):
+        ways += f"; or {request('PUT {}/_block/write', name)}, if nobody writes to it any more"
+    return f"{ways}; or {delete_index(name)}"
 
 
 def java_available(rule_input: RuleInput) -> Iterator[Finding]:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from shardlift.model import ClusterSettings, Finding, TaskKind
 from shardlift.planning.allocation.filters import matches
 from shardlift.planning.allocation.limits import words
+from shardlift.planning.changes import change_settings, lift_settings
 from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, put_settings, warns
 from shardlift.printed import request
 from shardlift.readable import some
@@ -45,13 +46,9 @@ def foreign_excludes(rule_input: RuleInput) -> Iterator[ForeignExclude]:
             and (hit := {node.name for node in rule_input.seen.nodes if matches(node, attribute, (word,), "exclude")})
         }
         if foreign:
-            layer = "transient" if key in settings.transient else "persistent"
-            left: str | None = ",".join(word for word in excluded if word not in foreign)
-            if not left and key in settings.layer(layer):
-                left = None  # only an empty value overrides one from a configuration file
-            yield ForeignExclude(
-                key, list(foreign), frozenset().union(*foreign.values()), put_settings(layer, key, left)
-            )
+            left = ",".join(word for word in excluded if word not in foreign)
+            undo = change_settings(settings, {key: left}) if left else lift_settings(settings, {key: ""})
+            yield ForeignExclude(key, list(foreign), frozenset().union(*foreign.values()), undo)
 
 
 def no_leftover_excludes(rule_input: RuleInput) -> Iterator[Finding]:
@@ -109,15 +106,10 @@ def allocation_enabled(rule_input: RuleInput) -> Iterator[Finding]:
     settings = rule_input.seen.settings
     value = settings.effective(_ENABLE)
     if value is not None and value.lower() != "all":
-        if _ENABLE in settings.transient:
-            remedy = put_settings("transient", _ENABLE, None)
-        else:
-            # A request can override a value from a configuration file, not remove it.
-            remedy = put_settings("persistent", _ENABLE, None if _ENABLE in settings.persistent else "all")
         yield blocks(
             reason="shard allocation is restricted",
             evidence=f"{_ENABLE} is {value!r}",
-            remedy=remedy,
+            remedy=lift_settings(settings, {_ENABLE: "all"}),
         )
     for index in rule_input.seen.indices:
         own = index.settings.get(_INDEX_ENABLE, "all")
@@ -138,17 +130,18 @@ def cluster_writable(rule_input: RuleInput) -> Iterator[Finding]:
     settings = rule_input.seen.settings
     for key in _BLOCKS:
         if settings.effective(key) == "true":
-            layer = "transient" if key in settings.transient else "persistent"
+            # With a block, the engine accepts only a request that has exactly one setting.
+            layers = [name for name in ("transient", "persistent") if key in settings.layer(name)]
             yield blocks(
                 reason="the cluster refuses every change of settings, also those of Shardlift",
                 evidence=f"{key} is true",
-                remedy=put_settings(layer, key, None),
+                remedy=" and ".join(put_settings(name, key, None) for name in layers or ["persistent"]),
             )
     if settings.effective(_STORE_MODE) == "mixed" and rule_input.kind is TaskKind.UPGRADING:
         yield blocks(
             reason="while indices move to a remote store, the cluster accepts no node of a newer version",
             evidence=f"{_STORE_MODE} is mixed",
-            remedy=f"finish the move, then {put_settings('persistent', _STORE_MODE, 'strict')}",
+            remedy=f"finish the move, then {change_settings(settings, {_STORE_MODE: 'strict'})}",
         )
 
 

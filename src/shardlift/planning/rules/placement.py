@@ -6,13 +6,15 @@ from collections.abc import Iterator
 
 from shardlift.model import AWARENESS, EngineKind, Finding, IndexSeen, Strategy, TaskKind, Version, forced_setting
 from shardlift.planning.allocation.limits import words
+from shardlift.planning.changes import change_settings, delete_index, drop_replicas, lift_settings
 from shardlift.planning.roles import expected_data
-from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, put_settings, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.printed import request
 from shardlift.readable import some
 
 _SHARDS_MAX = "cluster.max_shards_per_node"
 _SHARDS_MAX_DEFAULT = 1000
+_NEW_SHARDS_MIN = 100  # that the rollovers of a night may create
 _LIMIT_GROUP = "index.shard_limit.group"
 _FIRST_SHARDS_MAX = Version(7, 0, 0)  # 6.8 only logs that a limit is passed
 _FIRST_DANGLING = Version(7, 9, 0)
@@ -34,8 +36,8 @@ def copies_fit(rule_input: RuleInput) -> Iterator[Finding]:
             index.name,
             reason=f"during an evacuation, only {room} nodes are left for {copies} copies of each shard",
             evidence=f"number_of_replicas is {index.replicas}, with {len(expected_data(rule_input))} data nodes",
-            remedy=f"{put_index(index.name, 'index.number_of_replicas', max(room - 1, 0))}, or add a data "
-            f"node{rule_input.or_strategy(Strategy.IN_PLACE)}",
+            remedy=f"add a data node{rule_input.or_strategy(Strategy.IN_PLACE)}"
+            + (f", or {drop_replicas(index, room - 1)}" if room > 0 else ""),
         )
 
 
@@ -79,12 +81,12 @@ def zones_present(rule_input: RuleInput) -> Iterator[Finding]:
         forced = words(settings.effective(key))
         missing = [value for value in forced if value not in here]
         if missing:
-            layer = "transient" if key in settings.transient else "persistent"
             left = ",".join(value for value in forced if value in here)
+            shorter = change_settings(settings, {key: left}) if left else lift_settings(settings, {key: ""})
             yield blocks(
                 reason=f"awareness reserves copies for a {attribute} without a data node",
                 evidence=f"{key} is {','.join(forced)}; data nodes are in {some(sorted(here)) or 'none'}",
-                remedy=f"start a data node in {some(missing)}, or {put_settings(layer, key, left or None)}",
+                remedy=f"start a data node in {some(missing)}, or {shorter}",
             )
         without = [node.name for node in data if attribute not in node.attributes]
         if without:
@@ -112,8 +114,8 @@ def closed_indices_replicated(rule_input: RuleInput) -> Iterator[Finding]:
                 index.name,
                 reason="the engine does not move this closed index, so its data would be lost with the disk",
                 evidence="the routing table has no copy of it",
-                remedy=f"{request('POST {}/_open', index.name)} and wait for green, or DELETE it"
-                + rule_input.or_strategy(Strategy.IN_PLACE),
+                remedy=f"{request('POST {}/_open', index.name)} and wait for green"
+                f"{rule_input.or_strategy(Strategy.IN_PLACE)}, or {delete_index(index.name)}",
             )
 
 
@@ -139,11 +141,11 @@ def shard_limit_room(rule_input: RuleInput) -> Iterator[Finding]:
         node.engine is EngineKind.OPENSEARCH or node.version >= _FIRST_SHARDS_MAX for node in rule_input.seen.nodes
     )
     report = blocks if enforced else warns
-    layer = "transient" if _SHARDS_MAX in settings.transient else "persistent"
+    enough = change_settings(settings, {_SHARDS_MAX: -(-(shards + max(shards // 10, _NEW_SHARDS_MIN)) // nodes)})
     yield report(
         reason="with a node away, the cluster has more shards than allowed, and nobody can create an index",
         evidence=f"{shards} shards of open indices on {nodes} data nodes, {_SHARDS_MAX} is {value}",
-        remedy=f"{put_settings(layer, _SHARDS_MAX, -(-shards // nodes))}, or DELETE indices, or add a data node",
+        remedy=f"{enough}, which leaves room for new indices; or add a data node; or delete indices that nobody needs",
     )
 
 
@@ -160,7 +162,7 @@ def searchable_snapshots(rule_input: RuleInput) -> Iterator[Finding]:
             some(found),
             reason=f"{len(found)} indices are mounted from snapshots: each move reads from the repository",
             evidence="index.store.type is snapshot or remote_snapshot",
-            remedy="check that every node reaches the repository: POST _snapshot/<repository>/_verify",
+            remedy="check that every node reaches each repository of GET _snapshot: POST _snapshot/REPOSITORY/_verify",
         )
 
 
@@ -206,7 +208,8 @@ def dangling_indices(rule_input: RuleInput) -> Iterator[Finding]:
             some(list(found)),
             reason=f"{len(found)} indices are on a disk but not in the cluster; evacuated nodes lose them",
             evidence="GET _dangling lists them",
-            remedy="POST _dangling/<uuid>?accept_data_loss=true imports an index, DELETE with the same path removes it",
+            remedy="with each index_uuid of GET _dangling: POST _dangling/UUID?accept_data_loss=true imports the "
+            "index; or DELETE _dangling/UUID?accept_data_loss=true, which deletes all its documents",
         )
 
 

@@ -18,7 +18,8 @@ from shardlift.model import (
     forced_setting,
 )
 from shardlift.planning.allocation.limits import words
-from shardlift.planning.rules.rule_input import blocks, put_settings, warns
+from shardlift.planning.changes import change_settings
+from shardlift.planning.rules.rule_input import blocks, warns
 from shardlift.readable import some
 
 
@@ -39,13 +40,12 @@ def balance_findings(seen: Observation, change: ForcedZones, final: Sequence[str
     before, after = max(sizes.values()), max((sizes | {change.attribute: len(final)}).values())
     if before % after:
         unfit = [index.name for index in seen.indices if _fits(index, before) and not _fits(index, after)]
-        layer = "transient" if BALANCE in settings.transient else "persistent"
         yield (blocks if unfit else warns)(
             some(unfit),
             reason=f"after the move, the engine refuses each new index whose copies are not a multiple of {after}",
             evidence=f"{BALANCE} is true, and the number of forced values goes from {before} to {after}",
-            remedy=f"{put_settings(layer, BALANCE, 'false')}; after the move, change number_of_replicas in the index "
-            "templates, and turn it on again",
+            remedy=f"{change_settings(settings, {BALANCE: 'false'})}; after the move, change number_of_replicas in "
+            "the index templates, and turn it on again",
         )
     elif change.emptied:
         yield warns(

@@ -58,6 +58,11 @@ def _surplus(state: State, group: Group) -> bool:
     return bool(suited) and all(awareness(state, replica, place) is not None for place in suited)
 
 
+def waits_for_node(copy: ShardCopy) -> bool:
+    """Whether the copy is unassigned because its node is away. Its files are probably still there."""
+    return copy.node is None and copy.unassigned_reason in {_LEFT, "NODE_RESTARTING"}
+
+
 def left_behind(copy: ShardCopy, group: Iterable[ShardCopy]) -> bool:
     """Whether the copy is a replica that waits for its node to return, while its primary is started."""
     return (

@@ -8,10 +8,11 @@ from dataclasses import replace
 
 from shardlift.model import AWARE_OF, ClusterSettings, Finding, ForcedZones, IndexSeen, NodeSeen, forced_setting
 from shardlift.planning.allocation.limits import words
+from shardlift.planning.changes import drop_replicas
 from shardlift.planning.roles import expected_data
 from shardlift.planning.rules.placement import replicas_needed
 from shardlift.planning.rules.replica_balance import balance_findings
-from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, put_settings, warns
+from shardlift.planning.rules.rule_input import RuleInput, blocks, put_settings, warns
 from shardlift.readable import some
 
 
@@ -132,8 +133,7 @@ def zone_ceiling(rule_input: RuleInput) -> Iterator[Finding]:
             reason=f"after the move, only {room} of {copies} copies of each shard have a place",
             evidence=f"each of {zones} zones (forced ones count) takes {-(-copies // zones)} of {copies} copies; data "
             f"nodes will be in {some(sorted(after))}",
-            remedy=f"{put_index(index.name, 'index.number_of_replicas', max(room - 1, 0))}, or move to a "
-            "zone with enough nodes",
+            remedy=f"move to a zone with enough nodes, or {drop_replicas(index, max(room - 1, 0))}",
         )
     yield from _expanded(rule_input, after, final)
     if change is not None:

@@ -1,0 +1,33 @@
+"""Indices in which the engine or a plugin keeps its own data, such as users and keys. No remedy just deletes one."""
+
+from __future__ import annotations
+
+from shardlift.model import EngineKind, IndexSeen, Observation, Version
+
+# Older releases do not mark them in the cluster state.
+_ELASTIC_SECURITY, _PLUGIN_SECURITY = ".security", ".opendistro_security"
+_FIRST_MIGRATION = Version(7, 16, 0)
+
+
+def is_system(index: IndexSeen) -> bool:
+    return index.system or index.name.partition("-")[0] in {_ELASTIC_SECURITY, _PLUGIN_SECURITY}
+
+
+def disposable(index: IndexSeen) -> bool:
+    """Whether it has only results of ended tasks of the engine. Only their clients read them, soon after."""
+    return index.name == ".tasks"
+
+
+def rebuild_by_engine(index: IndexSeen, seen: Observation) -> str:
+    """Return how a system index that is too old for the target becomes a new one."""
+    oldest = min(seen.nodes, key=lambda node: node.release)
+    if index.name.startswith(_PLUGIN_SECURITY):
+        return (
+            "save users and roles with `securityadmin.sh -backup FOLDER`, and check the files; only then "
+            "`securityadmin.sh -dci`, which deletes them all, so that nobody can log in until "
+            "`securityadmin.sh -cd FOLDER` has loaded them"
+        )
+    if oldest.engine is EngineKind.OPENSEARCH:
+        return "only its plugin knows how to rebuild it: follow the manual of that plugin"
+    migrate = "POST _migration/system_features, then wait until GET _migration/system_features shows no more to do"
+    return migrate if oldest.version >= _FIRST_MIGRATION else f"upgrade to Elasticsearch 7.17 first; there, {migrate}"
