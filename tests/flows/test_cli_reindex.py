@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 
 import pytest
 
-from shardlift.errors import BusyError, RefusedError
+from shardlift.errors import BusyError, EngineError, RefusedError
 from shardlift.model import EngineKind, Version
 from shardlift.service.operations import OperationStatus
 from shardlift.service.requests import RestartRequest
@@ -103,3 +104,19 @@ async def test_a_version_in_between_comes_first(lab: Lab) -> None:
     with pytest.raises(RefusedError, match="could not open the new indices") as refused:
         await lab.service.rebuilder.begin(lab.cluster, ES_9)
     assert "upgrade to a version in between first" in (refused.value.remedy or "")
+
+
+@pytest.mark.parametrize(("status", "again"), [(403, False), (503, True), (None, True)])
+async def test_no_cluster_holds_up_the_search_for_broken_rebuilds(lab: Lab, status: int | None, again: bool) -> None:
+    """The printed roles may not read mappings. With such a login, Shardlift cannot have begun a rebuild either."""
+    asked = []
+
+    def refuse(cluster: object) -> None:
+        asked.append(cluster)
+        raise EngineError("no", status=status)
+
+    lab.service.backend.engine = refuse  # type: ignore[assignment, method-assign]
+    async with asyncio.timeout(3600):
+        await lab.service.rebuilder.resume()
+    assert asked
+    assert (len(asked) > 1) is again

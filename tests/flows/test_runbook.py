@@ -38,7 +38,7 @@ def requests(actions: tuple[Action, ...]) -> list[tuple[str, str]]:
     ("strategy", "canary"), [(Strategy.IN_PLACE, False), (Strategy.IN_PLACE, True), (Strategy.DRAIN, True)]
 )
 async def test_a_person_would_do_what_shardlift_does(lab: Lab, strategy: Strategy, canary: bool) -> None:
-    lab.world.jobs |= {"ml"}
+    lab.world.jobs |= {"ml", "transform"}
     policy = Policy(canary=canary)
     asked = UpgradeRequest(cluster_id=lab.cluster.id, image=NEW.id, strategy=strategy, policy=policy)
     actions = await lab.service.runbook(asked)
@@ -61,8 +61,10 @@ async def test_a_person_would_do_what_shardlift_does(lab: Lab, strategy: Strateg
 
     lab.fault = note
     task = await lab.submit(strategy, policy=policy)
-    if canary:
-        await lab.service.approve(task.id)
-    await lab.drive()
+    async with lab.driven() as driving:
+        if canary:
+            await lab.until_blocked(task, "approval")
+            await lab.service.approve(task.id)
+        await driving
     assert planned == done
     assert lab.world.upgrade_modes == set()

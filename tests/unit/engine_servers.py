@@ -7,6 +7,7 @@ import json
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from ssl import SSLContext
 from urllib.parse import parse_qsl, urlsplit
 
 
@@ -28,6 +29,7 @@ class Reply:
     hang: bool = False
     raw: bytes | None = None
     kind: str = "application/json"
+    location: str | None = None
 
 
 RESET = Reply(reset=True)
@@ -65,6 +67,7 @@ class FakeNode:
                     return
                 body = reply.raw if reply.raw is not None else json.dumps(reply.body).encode()
                 head = f"HTTP/1.1 {reply.status} X\r\ncontent-type: {reply.kind}\r\ncontent-length: {len(body)}"
+                head += "" if reply.location is None else f"\r\nlocation: {reply.location}"
                 writer.write(head.encode() + b"\r\n\r\n" + body)
                 await writer.drain()
         except (ConnectionError, asyncio.IncompleteReadError):
@@ -99,12 +102,12 @@ def in_turn(*replies: Reply) -> Callable[[Asked], Reply]:
 
 
 @asynccontextmanager
-async def listening(*nodes: FakeNode) -> AsyncIterator[dict[str, str]]:
+async def listening(*nodes: FakeNode, tls: SSLContext | None = None) -> AsyncIterator[dict[str, str]]:
     """Run the nodes, and yield their URLs by name: `n1` and so on."""
     servers = []
     for node in nodes:
-        server = await asyncio.start_server(node.handle, "127.0.0.1", 0)
-        node.url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        server = await asyncio.start_server(node.handle, "127.0.0.1", 0, ssl=tls)
+        node.url = f"{'https' if tls else 'http'}://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         servers.append(server)
     try:
         yield {f"n{at}": node.url for at, node in enumerate(nodes, 1)}

@@ -380,6 +380,7 @@ def test_the_reason_of_an_error_ends_with_the_innermost_cause() -> None:
     ],
 )
 def test_jobs_work_unless_an_upgrade_mode_has_paused_them(tasks: list[str], paused: object, working: set[str]) -> None:
-    metadata = {"persistent_tasks": {"tasks": [{"task": task} for task in tasks]}, **paused}
+    """The shapes are those of `PersistentTasksCustomMetadata`, `MlMetadata` and `TransformMetadata`."""
+    metadata = {"persistent_tasks": {"tasks": [{"task": {task: {"params": {}}}} for task in tasks]}, **paused}
     assert parse.jobs({"metadata": metadata}) == working
     assert parse.jobs({}) == frozenset()

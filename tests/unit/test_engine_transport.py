@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
+from datetime import timedelta
+from pathlib import Path
 
 import pytest
 
-from shardlift.engine import transport
+from shardlift.engine import calls, transport
 from shardlift.engine.calls import Call
-from shardlift.engine.rest import RestEngine
+from shardlift.engine.rest import RestEngine, enter
 from shardlift.engine.transport import Transport
-from shardlift.errors import EngineError
+from shardlift.errors import EngineError, UsageError
+from shardlift.model import Access
+from shardlift.tls import default_context
+from tests.certificates import NOW, Authority, trusting
 from tests.unit.engine_servers import (
     HANG,
     NO_MASTER,
@@ -26,6 +32,7 @@ from tests.unit.engine_servers import (
 
 OK = Reply(200, {"ok": True})
 GET = Call("GET", "/thing")
+PUT = calls.put_setting("persistent", "a", "b")
 
 
 async def ask(endpoints: dict[str, str], call: Call = GET, *, times: int = 1, timeout_s: float = 3) -> object:
@@ -211,13 +218,63 @@ async def test_an_answer_without_an_end_fills_no_memory(monkeypatch: pytest.Monk
     assert len(node.asked) == 1, "the next answer would be as large"
 
 
-@pytest.mark.parametrize("reply", [Reply(raw=b""), Reply(raw=b"done", kind="text/plain; charset=UTF-8")])
-async def test_some_answers_have_no_json(reply: Reply) -> None:
-    """DELETE _cluster/voting_config_exclusions has an empty one."""
+async def test_a_voting_exclusion_has_an_empty_answer() -> None:
+    async with listening(FakeNode(always(Reply(raw=b"", kind="text/plain; charset=UTF-8")))) as endpoints:
+        for call in (calls.CLEAR_VOTING, calls.exclude_from_voting("node_names", "a")):
+            assert await ask(endpoints, call) == {}
+
+
+@pytest.mark.parametrize(
+    ("call", "reply"),
+    [
+        (PUT, Reply(raw=b"")),
+        (PUT, Reply(raw=b"Please sign in", kind="text/plain")),
+        (calls.CLEAR_VOTING, Reply(raw=b"Please sign in", kind="text/plain")),
+    ],
+)
+async def test_a_page_of_a_proxy_confirms_no_change(call: Call, reply: Reply) -> None:
     async with listening(FakeNode(always(reply))) as endpoints:
-        client = Transport(endpoints, request_timeout_s=5)
-        assert await client.ask(Call("DELETE", "/x")) == (reply.raw or b"").decode()
+        assert "is not JSON" in (await failure(endpoints, call, timeout_s=0.2)).message
+
+
+@pytest.mark.parametrize("status", [301, 302, 307])
+async def test_a_redirect_is_named_and_not_followed(status: int) -> None:
+    elsewhere = FakeNode(always(OK))
+    proxy = FakeNode(lambda _asked: Reply(status, raw=b"", location=f"{elsewhere.url}/login?state=secret"))
+    async with listening(proxy, elsewhere):
+        error = await failure({"n1": proxy.url}, PUT)
+        with pytest.raises(UsageError, match=f"redirects to {elsewhere.url}/login$"):
+            await enter(Access((proxy.url,)))
+    assert error.message == f"PUT /_cluster/settings: n1 answered {status}, and redirects to {elsewhere.url}/login"
+    assert "follows no redirect" in (error.remedy or "")
+    assert elsewhere.asked == []
+
+
+@pytest.mark.parametrize(
+    "reason",
+    [
+        "no permissions for [cluster:admin/snapshot/status[nodes]] and User [name=lift, backend_roles=[]]",
+        "action [cluster:admin/snapshot/status[nodes]] is unauthorized for user [lift]",
+    ],
+)
+def test_the_name_of_a_privilege_may_have_brackets(reason: str) -> None:
+    assert transport.missing_privilege(reason) == "cluster:admin/snapshot/status[nodes]"
+
+
+@pytest.mark.parametrize(
+    ("days", "ours", "says"), [(-1, True, "certificate has expired"), (9, False, "unable to get local issuer")]
+)
+async def test_a_refused_certificate_is_named(tmp_path: Path, days: int, ours: bool, says: str) -> None:
+    authority = Authority(tmp_path)
+    authority.issue("node", until=NOW + timedelta(days=days))
+    served = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    served.load_cert_chain(tmp_path / "node.pem", tmp_path / "node.key")
+    async with listening(FakeNode(always(OK)), tls=served) as endpoints:
+        client = Transport(endpoints, request_timeout_s=5, tls=trusting(authority.file) if ours else default_context())
+        with pytest.raises(EngineError, match=f"n1 has a certificate that Shardlift refuses \\(.*{says}") as refused:
+            await client.ask(GET)
         await client.close()
+    assert "adopt the cluster again" in (refused.value.remedy or "")
 
 
 async def test_json_that_nests_without_an_end_is_named() -> None:

@@ -11,7 +11,7 @@ from http import HTTPStatus
 from urllib.parse import urlsplit
 
 from shardlift.engine.calls import Call, CallError
-from shardlift.engine.transport import TooLargeError, Transport
+from shardlift.engine.transport import TooLargeError, Transport, redirects, remedy_for
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.model import Access
 from shardlift.pem import pem_of, present
@@ -155,6 +155,8 @@ async def cluster_name(transport: Transport) -> str:
                 await transport.ask(_NAME)  # raises the error that explains the refusal
             if error.cause is not None:
                 failure = unreachable(url, _cause(error.cause))
+            elif redirects(error.status):
+                failure = UsageError(str(error), field="URL", value=url, remedy=remedy_for(error.status))
             else:
                 failure = _unavailable(url, error.status) if error.status in _UNAVAILABLE else _no_engine(url)
         else:

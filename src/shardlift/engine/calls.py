@@ -22,7 +22,7 @@ class Call:
 
     `wait_s`: how long the engine may delay the answer (its `timeout` parameter), on top of the transport's time limit.
     `patience_s`: extra time for a call that works before it answers. `master`: the call has the parameter
-    `master_timeout`.
+    `master_timeout`. `empty`: the engine answers a success without a body.
     """
 
     method: str
@@ -33,6 +33,7 @@ class Call:
     wait_s: float | None = None
     patience_s: float = 0
     master: bool = False
+    empty: bool = False
 
 
 class CallError(Exception):
@@ -146,9 +147,15 @@ _TEMPLATE_FIELDS = (
     "templates.*.mappings.**.method.engine",
     *(f"{kind}.{kind}.*.template.mappings.**.method.engine" for kind in ("index_template", "component_template")),
 )
-JOBS = Call("GET", "/_cluster/state/metadata", {"filter_path": _fields("metadata.", _JOB_FIELDS)}, master=True)
+JOBS = Call(
+    "GET",
+    "/_cluster/state/metadata",
+    {"filter_path": _fields("metadata.", _JOB_FIELDS)},
+    patience_s=_STATE_PATIENCE_S,
+    master=True,
+)
 VOTING = Call("GET", "/_cluster/state/metadata", {"filter_path": "metadata.cluster_coordination"}, master=True)
-CLEAR_VOTING = Call("DELETE", "/_cluster/voting_config_exclusions", {"wait_for_removal": "false"})
+CLEAR_VOTING = Call("DELETE", "/_cluster/voting_config_exclusions", {"wait_for_removal": "false"}, empty=True)
 SETTINGS = Call("GET", "/_cluster/settings", {"flat_settings": "true"}, master=True)
 # With flat settings, a key is one name with dots in it. In a filter, a dot separates names, so only stars match them.
 ALL_SETTINGS = Call(
@@ -241,13 +248,13 @@ def set_upgrade_mode(feature: str, *, on: bool) -> Call:
 
 def exclude_from_voting(by: str, node: str) -> Call:
     """The engine answers once the node is out of the voting configuration. `by`: `node_names` or `node_ids`."""
-    return Call("POST", "/_cluster/voting_config_exclusions", {by: node, "timeout": _VOTING_TIMEOUT})
+    return Call("POST", "/_cluster/voting_config_exclusions", {by: node, "timeout": _VOTING_TIMEOUT}, empty=True)
 
 
 def exclude_from_voting_first(node: str) -> Call:
     """The same for Elasticsearch 7.0 to 7.7."""
     path = f"/_cluster/voting_config_exclusions/{quote(node, safe='')}"
-    return Call("POST", path, {"timeout": _VOTING_TIMEOUT})
+    return Call("POST", path, {"timeout": _VOTING_TIMEOUT}, empty=True)
 
 
 def explain(copy: ShardCopy, node: str | None) -> Call:

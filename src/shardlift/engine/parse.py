@@ -377,7 +377,8 @@ _JOBS = {"ml": "xpack/ml/", "transform": "data_frame/transforms"}
 def jobs(state: Json) -> frozenset[str]:
     """Return which of machine learning and transforms work now, from a cluster state's metadata."""
     metadata = state.get("metadata", {})
-    tasks = [str(one["task"]) for one in _at(metadata, "persistent_tasks").get("tasks", ())]
+    # `task` is an object. Its only key is the name.
+    tasks = [name for one in _at(metadata, "persistent_tasks").get("tasks", ()) for name in _at(one, "task")]
     return frozenset(
         feature
         for feature, name in _JOBS.items()

@@ -53,6 +53,7 @@ _FIRST_VOTING = Version(7, 0, 0)
 _FIRST_VOTING_BY_NAME = Version(7, 8, 0)
 _PLAIN_FLUSH = Version(7, 6, 0)  # since then, a plain flush does the work of a synced one
 _FIRST_DANGLING = Version(7, 9, 0)
+_FIRST_UPGRADE_MODE = {"ml": Version(6, 7, 0), "transform": Version(8, 18, 0)}
 # Answers that grow with the cluster. A thread reads them, or all other clusters would wait.
 _LARGE = (calls.ROUTING, calls.STATS_WITH_SIZES)
 _CLOSED_SHARDS = Version(7, 2, 0)  # before, a closed index has no shards, and a call that includes it fails
@@ -120,7 +121,7 @@ class RestEngine(RestSnapshots, Engine):
             leaving=frozenset(
                 node_names[node_id] for node_id in _read(state_call, parse.leaving, metadata) if node_id in node_names
             ),
-            jobs=_read(state_call, parse.jobs, metadata),
+            jobs=_read(state_call, parse.jobs, metadata) & _pausable(node.version for node in nodes),
             readiness=ready,
         )
         return await self._with_backups(seen) if backups else seen
@@ -221,7 +222,8 @@ class RestEngine(RestSnapshots, Engine):
             await self._transport.ask(calls.CLEAR_VOTING)
 
     async def jobs(self) -> frozenset[str]:
-        return await self._ask(calls.JOBS, parse.jobs)
+        pausable = _pausable(await self._ask(calls.VERSIONS, parse.versions))
+        return pausable & await self._ask(calls.JOBS, parse.jobs) if pausable else pausable
 
     async def set_upgrade_mode(self, feature: str, *, on: bool) -> None:
         await self._transport.ask(calls.set_upgrade_mode(feature, on=on))
@@ -381,6 +383,12 @@ def _read(call: Call, read: Callable[[Any], T], body: Any) -> T:
         raise EngineError(
             f"{call.method} {call.path}: Shardlift does not understand the answer ({type(error).__name__}: {error})"
         ) from error
+
+
+def _pausable(versions: Iterable[Version]) -> frozenset[str]:
+    """Return the features for which all nodes have an upgrade mode. OpenSearch has none, and lower numbers."""
+    oldest = min(versions, default=Version(0, 0, 0))
+    return frozenset(feature for feature, first in _FIRST_UPGRADE_MODE.items() if oldest >= first)
 
 
 def _before(oldest: Version | None, first: Version) -> bool:

@@ -17,7 +17,7 @@ _OPENSEARCH: _Role = {
         *(f"cluster:monitor/{name}" for name in _MONITOR),
         "cluster:admin/repository/get",
         "cluster:admin/snapshot/get",
-        "cluster:admin/snapshot/status",
+        "cluster:admin/snapshot/status*",  # while one runs, the master asks the nodes for us: `status[nodes]`
         "cluster:admin/indices/dangling/list",
     ],
     "index_permissions": [{"index_patterns": ["*"], "allowed_actions": ["indices:monitor/recovery"]}],
@@ -45,7 +45,14 @@ _OPENSEARCH_UPGRADE: _Role = {
 }
 _ELASTICSEARCH_UPGRADE: _Role = {
     "cluster": ["manage"],
-    "indices": [{"names": ["*"], "privileges": ["maintenance"], "allow_restricted_indices": True}],
+    # `maintenance` includes both, but early releases of 7 and all of 6 do not know this name.
+    "indices": [
+        {
+            "names": ["*"],
+            "privileges": ["indices:admin/flush*", "indices:admin/synced_flush*"],
+            "allow_restricted_indices": True,
+        }
+    ],
 }
 
 

@@ -6,6 +6,8 @@ share of the time, or answers 5xx or 429 (it is busy), the next node gets the ca
 If a node is alive but cannot answer (it shuts down, or there is no elected master), we try all nodes again, with longer
 and longer pauses, until the time is over. Each call of `RestEngine` is safe to repeat: it sets, clears or reads.
 
+Redirects are errors: they lead to an address that nobody has named, such as the sign-in page of a proxy.
+
 An answer of another cluster is never an answer (`engine.identity`).
 """
 
@@ -18,7 +20,7 @@ import re
 from collections.abc import Iterator, Mapping
 from http import HTTPStatus
 from ssl import SSLContext
-from typing import Any
+from typing import Any, TypeGuard
 from urllib.parse import urlencode
 
 import aiohttp
@@ -27,6 +29,7 @@ from yarl import URL
 from shardlift.engine.calls import Call, CallError
 from shardlift.engine.identity import Identity
 from shardlift.errors import EngineError, may_pass
+from shardlift.printed import printable
 
 Json = Any
 """Decoded JSON. `engine.parse` checks it and turns it into model values."""
@@ -98,12 +101,14 @@ class Transport:
         url = URL(f"{self._urls[name]}{call.path}?{urlencode(params)}", encoded=True)
         try:
             async with asyncio.timeout(timeout_s):
-                status, kind, text = await self._exchange(call, url)
+                status, target, text = await self._exchange(call, url)
         except (aiohttp.ClientError, OSError, UnicodeError) as error:
             raise CallError(f"{name} {_no_answer(error, timeout_s)}", cause=error) from None
         good = HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES
-        if good and (kind == "text/plain" or not text):
-            return text
+        if good and call.empty and not text:
+            return {}
+        if redirects(status):
+            raise CallError(f"{name} answered {status}, and redirects to {_place(url, target)}", status)
         try:
             body = await asyncio.to_thread(json.loads, text) if len(text) > _LARGE else json.loads(text)
         except (ValueError, RecursionError):
@@ -115,7 +120,7 @@ class Transport:
         raise CallError(_refusal(name, status, error_reason(body, text)), status)
 
     async def _exchange(self, call: Call, url: URL) -> tuple[int, str, str]:
-        """Return status, content type and text of the answer."""
+        """Return the status, the header `Location` and the text of the answer."""
         if self._closed:  # other calls still run if one of several fails, and nobody would close their new session
             raise aiohttp.ClientConnectionError
         self._session = self._session or aiohttp.ClientSession(
@@ -127,14 +132,14 @@ class Transport:
         )
         sent = json.dumps(call.body) if isinstance(call.body, Mapping) else call.body
         data = None if sent is None else sent.encode("utf-8", "surrogatepass")
-        async with self._session.request(call.method, url, data=data) as answer:
+        async with self._session.request(call.method, url, data=data, allow_redirects=False) as answer:
             body = bytearray()
             async for part in answer.content.iter_any():
                 body += part
                 if len(body) > _ANSWER_MAX:
                     body.clear()
                     raise TooLargeError
-            return answer.status, answer.content_type, body.decode("utf-8", "surrogatepass")
+            return answer.status, answer.headers.get("Location", ""), body.decode("utf-8", "surrogatepass")
 
     def order(self) -> tuple[str, ...]:
         """Return all nodes, first the one that answered last."""
@@ -167,6 +172,7 @@ class _Attempt:
         self._until = self._wait_until + call.patience_s + transport.timeout_s
         self._answers: dict[str, str] = {}
         self._status: int | None = None
+        self._remedy: str | None = None
 
     async def run(self) -> Json:
         pause_s = _PAUSE_FIRST_S
@@ -177,7 +183,7 @@ class _Attempt:
                     answer = await self._send(name, share)
                 except CallError as error:
                     self._judge(name, error)
-                    alive = alive or not _refused(error.cause)
+                    alive = alive or not (_refused(error.cause) or _untrusted(error.cause))
                 else:
                     self._transport.answered(name)
                     return answer
@@ -186,7 +192,7 @@ class _Attempt:
             await asyncio.sleep(pause_s)
             pause_s = min(pause_s * 2, _PAUSE_MAX_S)
         answers = "; ".join(self._answers.values())
-        raise EngineError(f"{self._what()}: no node could answer: {answers}", status=self._status)
+        raise EngineError(f"{self._what()}: no node could answer: {answers}", status=self._status, remedy=self._remedy)
 
     async def _send(self, name: str, share_s: float) -> Json:
         await self._transport.identity.require(name, min(share_s, self._transport.timeout_s))
@@ -216,7 +222,9 @@ class _Attempt:
             ) from None
         if not may_pass(status):
             self._transport.answered(name)
-            raise EngineError(f"{self._what()}: {reason}", status=status, remedy=_login_remedy(status)) from None
+            raise EngineError(f"{self._what()}: {reason}", status=status, remedy=remedy_for(status)) from None
+        if _untrusted(error.cause):
+            self._remedy = "renew an expired certificate; for a new one, adopt the cluster again with its CA file"
         # The last try may have almost no time. Its timeout must not hide what the node said before.
         if name not in self._answers or not isinstance(error.cause, TimeoutError):
             self._answers[name] = reason
@@ -240,8 +248,27 @@ def _refused(cause: Exception | None) -> bool:
     return isinstance(cause, OSError) and cause.errno in (errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH)
 
 
-def _login_remedy(status: int | None) -> str | None:
-    """Return what to do about a refused login, None for other refusals."""
+def _untrusted(cause: Exception | None) -> TypeGuard[aiohttp.ClientConnectorCertificateError]:
+    return isinstance(cause, aiohttp.ClientConnectorCertificateError)
+
+
+def redirects(status: int | None) -> bool:
+    return status is not None and HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST
+
+
+def _place(asked: URL, target: str) -> str:
+    """Return where a redirect leads, without the parts that can hold a secret."""
+    try:
+        place = asked.join(URL(target)).with_user(None).with_query(None).with_fragment(None)
+    except ValueError:
+        return "something that is no URL"
+    return printable(place)[:_LENGTH_MAX]
+
+
+def remedy_for(status: int | None) -> str | None:
+    """Return what to do about a redirect or a refused login, None for other refusals."""
+    if redirects(status):
+        return "Shardlift follows no redirect: give a URL at which the engine itself answers, with https if it uses TLS"
     if status == HTTPStatus.UNAUTHORIZED:
         return "check the user and the password, the API key or the token"
     if status == HTTPStatus.FORBIDDEN:
@@ -251,7 +278,7 @@ def _login_remedy(status: int | None) -> str | None:
 
 def missing_privilege(reason: str) -> str | None:
     """Return the action that the engine has refused, such as `cluster:monitor/state`. None if it names none."""
-    found = re.search(r"(?:action|no permissions for) \[([^\]]+)\]", reason)
+    found = re.search(r"(?:action|no permissions for) \[((?:[^\[\]]|\[\w+\])+)\]", reason)
     return found[1] if found else None
 
 
@@ -260,6 +287,11 @@ def _no_answer(cause: Exception, timeout_s: float) -> str:
         return f"did not answer within {timeout_s:.1f} s"
     if isinstance(cause, TooLargeError):
         return f"sent an answer of more than {_ANSWER_MAX >> 20} MiB"
+    if _untrusted(cause):
+        why = getattr(cause.certificate_error, "verify_message", None) or cause.certificate_error
+        return f"has a certificate that Shardlift refuses ({printable(why)})"
+    if alert := re.search(r"(?:tlsv13?|sslv3|ssl/tls) alert ([a-z ]*[a-z])", str(cause)):
+        return f"refused the TLS connection ({alert[1]})"
     return f"{'refused' if _refused(cause) else 'dropped'} the connection"
 
 

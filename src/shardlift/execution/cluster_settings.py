@@ -28,16 +28,12 @@ async def hold_cluster(undo_log: UndoLog, engine: Engine, plan: Plan) -> None:
 
     Otherwise the engine would fill the first upgraded node with primaries, and no node could take their replicas. It
     would also move data that the next evacuation moves again. Evacuations ignore this setting (LocalShardsBalancer).
-
-    Machine learning and transforms pause. Otherwise the jobs of each node that stops begin anew on another one.
     """
     await undo_log.set_value(REBALANCE, "none")
     await hold_zones(undo_log, engine, plan.forced)
     at_once = recoveries_at_once(plan)
     if at_once is not None:
         await undo_log.set_if_unset(RECOVERIES, str(at_once))
-    for feature in sorted(await engine.jobs()):
-        await undo_log.pause_jobs(feature)
 
 
 async def _silent(_waiting_for: str) -> None:

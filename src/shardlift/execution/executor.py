@@ -520,6 +520,7 @@ class Executor:
         if not any(row.begin for row in self._rows.values()):
             # No node has begun, so the cluster needs no settings of ours. An earlier run may have left some.
             await self._restore(timeout_s=0)
+        await self._undo_log.continue_jobs()
         journal, task_id = self._context.journal, self._task.id
         await journal.rest(task_id, suspended.waits, pause=suspended.pause)
         windows = (await journal.control(task_id)).policy.windows

@@ -7,6 +7,7 @@ its own part. If someone else has changed a setting since, that value stays, and
 from __future__ import annotations
 
 from collections.abc import Collection
+from contextlib import suppress
 
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
@@ -201,8 +202,8 @@ class UndoLog:
         self._journal.lease.check()
         return await self._engine.exclude_from_voting(node)
 
-    async def pause_jobs(self, feature: str) -> None:
-        """Pause machine learning (`ml`) or transforms (`transform`), unless the engine refuses that."""
+    async def pause_jobs(self, feature: str) -> str | None:
+        """Pause machine learning (`ml`) or transforms (`transform`). If the engine refuses that, return why."""
         if (held := await self._held(JOBS, feature)) is None:
             await self._add(JOBS, "", feature, before=None, ours="")
             held = await self._held(JOBS, feature)
@@ -214,6 +215,13 @@ class UndoLog:
             if error.status not in _REFUSED:  # an older release, or a login without the privilege
                 raise
             await self._journal.change_restored(held.id, "")
+            return error.message
+        return None
+
+    async def continue_jobs(self) -> None:
+        """End our pause before a wait that can take days. If the cluster is silent, the end of the task does it."""
+        with suppress(EngineError):
+            await self.restore(kind=JOBS)
 
     async def restore(self, *, key: str | None = None, kind: str | None = None) -> tuple[str, ...]:
         """Revert open changes, newest first: all of them, or only those to one key or of one kind.

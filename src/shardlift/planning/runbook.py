@@ -65,18 +65,23 @@ def _actions(rule_input: RuleInput, plan: Plan) -> Iterator[Action]:
         held[RECOVERIES] = at_once
     for key, value in held.items():
         yield _put("", key, value)
-    paused = sorted(rule_input.seen.jobs)
-    for feature in paused:
-        yield Action("", "cluster", request("POST _{}/set_upgrade_mode?enabled=true", feature))
+    paused = False
     for node in plan.nodes:
-        yield from _upgrade(rule_input, plan, node)
-    for feature in paused:
-        yield Action("", "cluster", request("POST _{}/set_upgrade_mode?enabled=false", feature))
+        yield from _upgrade(rule_input, plan, node, paused=paused)
+        paused = not node.canary
+    if paused:
+        yield from _upgrade_modes(rule_input, "", on=False)
     for key in reversed(held):
         yield _put("", key, rule_input.seen.settings.persistent.get(key))
 
 
-def _upgrade(rule_input: RuleInput, plan: Plan, node: NodePlan) -> Iterator[Action]:
+def _upgrade_modes(rule_input: RuleInput, name: str, *, on: bool) -> Iterator[Action]:
+    for feature in sorted(rule_input.seen.jobs, reverse=not on):
+        yield Action(name, "cluster", request("POST _{}/set_upgrade_mode?enabled={}", feature, str(on).lower()))
+
+
+def _upgrade(rule_input: RuleInput, plan: Plan, node: NodePlan, *, paused: bool) -> Iterator[Action]:
+    """`paused`: the jobs of machine learning and transforms pause already."""
     name, image, seen = node.name, rule_input.image, rule_input.seen
     member = seen.members.get(name)
     excluded: list[str] = []
@@ -101,6 +106,8 @@ def _upgrade(rule_input: RuleInput, plan: Plan, node: NodePlan) -> Iterator[Acti
         yield Action(name, "cluster", "DELETE _cluster/voting_config_exclusions?wait_for_removal=false")
     if rule_input.cluster.traffic_hook is not None:
         yield Action(name, "load balancer", f"remove {named(name)}", "its last requests have ended")
+    if not paused:
+        yield from _upgrade_modes(rule_input, name, on=True)
     if plan.strategy.keeps_data:
         yield _put(name, ALLOCATION_ENABLE, "primaries")
         yield Action(name, "cluster", "POST _flush")
@@ -114,6 +121,7 @@ def _rejoin(rule_input: RuleInput, plan: Plan, node: NodePlan, excluded: list[st
     if plan.strategy.keeps_data:
         yield _put(name, ALLOCATION_ENABLE, None, until="" if node.canary else _GREEN)
     if node.canary:
+        yield from _upgrade_modes(rule_input, name, on=False)
         yield Action(
             name, "you", f"check that {named(name)} works; it has no shard copies yet", "an operator approves it"
         )

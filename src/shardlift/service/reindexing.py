@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager
+from http import HTTPStatus
 
 import structlog
 
@@ -119,12 +120,13 @@ class IndexRebuilder:
     async def resume(self, site: str | None = None) -> None:
         """Finish the indices on which a process worked when it was lost: they may refuse writes.
 
-        Ends once each cluster has answered. `site`: only clusters of this site.
+        Ends once each cluster has answered, or when the next look is due. `site`: only clusters of this site.
         """
         _, clusters = await self._store.clusters(None)
         known = [one for one in clusters if one.status is ClusterStatus.AVAILABLE]
         left = [one.id for one in known if site is None or one.site == site]
-        while left:
+        end_s = self._clock.elapsed_s() + _LOOK_S
+        while left and self._clock.elapsed_s() < end_s:
             left = [cluster_id for cluster_id in left if not await self._resumed(cluster_id)]
             await self._clock.sleep(_AGAIN_S if left else 0)
 
@@ -142,8 +144,9 @@ class IndexRebuilder:
                 self._begin(cluster, interrupted)
         except NotFoundError:
             return True
-        except ShardliftError:
-            return False
+        except ShardliftError as error:
+            # A login that may not read mappings cannot have begun to rebuild an index.
+            return isinstance(error, EngineError) and error.status == HTTPStatus.FORBIDDEN
         except Exception:  # noqa: BLE001  (one cluster must not hold up the others; the next look tries again)
             _log.exception("rebuilt indices not looked for", cluster=cluster_id)
         return True

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from shardlift.errors import EngineError
 from shardlift.execution.context import Outcome, StepContext
 from shardlift.execution.retention_leases import wait_for_leases
@@ -11,6 +13,20 @@ _NAMED = 10
 
 
 async def allocation_hold(ctx: StepContext) -> Outcome:
+    """Pause machine learning and transforms, and make the node's replicas wait for it.
+
+    Without the pause, the jobs of each node that stops would begin anew on another one. It lasts until the task ends,
+    or waits for an approval, a maintenance window or `resume`. May run twice: jobs that pause are not listed.
+    """
+    said = ""
+    for feature in sorted(await ctx.engine.jobs()):
+        refusal = await ctx.undo_log.pause_jobs(feature)
+        said += f" The jobs of {feature} {'pause' if refusal is None else f'do not pause: {refusal}'}."
+    held = await _hold_replicas(ctx)
+    return replace(held, desc=held.desc + said)
+
+
+async def _hold_replicas(ctx: StepContext) -> Outcome:
     """Keep the engine from rebuilding the node's replicas elsewhere, and flush all indices.
 
     With `drain` nothing is held: no copy is left on the node, and the setting would also stop relocations to others.

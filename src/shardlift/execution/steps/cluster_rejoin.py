@@ -87,6 +87,7 @@ async def _approved(ctx: StepContext, member: NodeSeen) -> None:
             return
         if control.paused:
             raise SuspendedError(paused(ctx.task_id))
+        await ctx.undo_log.continue_jobs()
         if ctx.plan.drained:
             with suppress(EngineError):  # the next round tries again
                 await ctx.undo_log.add_token(EXCLUDE_NAME, ctx.node.name)
