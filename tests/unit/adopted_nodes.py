@@ -59,6 +59,7 @@ class FakeCluster:
             return {name: {"type": "s3"} for name in self.repositories}
         if method == "PUT":
             taken = {"snapshot": name[0], "state": "SUCCESS", "indices": ["books"], "version": "8.19.0-8.19.3"}
+            taken |= dict.fromkeys(("start_time_in_millis", "end_time_in_millis"), 1_798_318_857_335)
             self.repositories[repository].append(taken)
         return {"snapshots": self.repositories[repository], "accepted": True}
 

@@ -22,9 +22,14 @@ DEFAULTS = {
     "cluster.routing.allocation.awareness.attributes": [],
     "cluster.name": "lab",
 }
+LATER_MS = 2_000_000_000_000  # than the creation of the recorded indices
 MADE_UP: dict[str, object] = {
     "GET /_snapshot/_all": {"r1": {"type": "fs", "settings": {}}},
-    "GET /_snapshot/r1/s1": {"snapshots": [{"snapshot": "s1", "end_time_in_millis": 1000, "shards": {"failed": 0}}]},
+    "GET /_snapshot/r1/s1": {
+        "snapshots": [
+            {"snapshot": "s1", "state": "SUCCESS", "start_time_in_millis": LATER_MS, "end_time_in_millis": LATER_MS}
+        ]
+    },
     "GET /_dangling": {"_nodes": {"failed": 0}, "dangling_indices": [{"index_name": "ghost"}]},
 }
 REFUSED = Reply(403, {"error": {"type": "security_exception", "reason": "no"}, "status": 403})
@@ -89,7 +94,7 @@ async def test_an_observation_is_complete(cluster: str) -> None:
     assert seen.settings.effective("cluster.routing.allocation.exclude._name") == "zz,yy"
     assert (seen.voting is None) == cluster.startswith("elasticsearch-6")
     assert (seen.running_snapshots, seen.snapshotted) == (0, {"books", ".dotted-x"})
-    assert seen.backups["books"] == BackupSeen("s1", datetime.fromtimestamp(1, UTC), 0)
+    assert seen.backups["books"] == BackupSeen("s1", datetime.fromtimestamp(LATER_MS / 1000, UTC), "r1")
     assert seen.settings.effective("cluster.routing.allocation.disk.watermark.low") == "85%"
     assert seen.settings.effective("cluster.routing.allocation.awareness.attributes") == ""
     assert "cluster.name" not in seen.settings.defaults
@@ -253,23 +258,10 @@ async def test_a_safety_check_reads_neither_templates_nor_deprecations() -> None
     assert not [asked for asked in node.asked if "template" in asked.params.get("filter_path", "")]
 
 
-async def test_backups_without_details_have_no_age() -> None:
-    async with engine_on(overrides={"GET /_snapshot/r1/s1": REFUSED}) as (engine, _node):
-        seen = await engine.observe(backups=True)
-    assert seen.backups["books"] == BackupSeen("s1", None, None)
-    assert seen.snapshotted == {"books", ".dotted-x"}
-
-
 async def test_polled_settings_come_without_defaults() -> None:
     async with engine_on() as (engine, node):
         assert (await engine.settings()).defaults == {}
     assert "include_defaults" not in node.asked[-1].params
-
-
-async def test_one_unreadable_repository_makes_backups_unknown() -> None:
-    async with engine_on(overrides={"GET /_snapshot/r1/_all": REFUSED}) as (engine, _node):
-        seen = await engine.observe(backups=True)
-    assert (seen.running_snapshots, seen.snapshotted) == (0, None)
 
 
 async def test_without_repositories_nothing_is_backed_up() -> None:
@@ -429,9 +421,9 @@ async def test_snapshots_are_taken_listed_and_deleted() -> None:
         "error": {"type": "invalid_snapshot_name_exception", "reason": "snapshot with the same name already exists"}
     }
     overrides = {
-        "GET /_snapshot/mine/_all": Reply(200, {"snapshots": [entry, running]}),
-        "GET /books/_settings/index.uuid": Reply(200, {"books": {"settings": {"index": {"uuid": "x"}}}}),
-        "GET /data*/_settings/index.uuid": Reply(200, {}),
+        "GET /_snapshot/mine/": Reply(200, {"snapshots": [entry, running]}),
+        "GET /_cluster/state/metadata/books": Reply(200, {"metadata": {"indices": {"books": {"state": "open"}}}}),
+        "GET /_cluster/state/metadata/data*": Reply(200, {}),
         "GET /_snapshot/none/_all": Reply(404, {"error": {"type": "repository_missing_exception"}}),
         "PUT /_snapshot/mine/s1": Reply(400, there),  # what the second of two equal calls is answered
         "PUT /_snapshot/mine/bad": Reply(400, {"error": {"type": "invalid_snapshot_name_exception", "reason": "no"}}),

@@ -26,8 +26,7 @@ NOW = SystemClock().now()
 )
 def test_it_names_what_is_missing_or_old(held: set[str] | None, words: str) -> None:
     backups = {
-        name: BackupSeen(f"daily-{name}", NOW - timedelta(days=days), 0)
-        for name, days in (("a", 1), ("b", 3), ("c", 9))
+        name: BackupSeen(f"daily-{name}", NOW - timedelta(days=days)) for name, days in (("a", 1), ("b", 3), ("c", 9))
     }
     seen = rule_input(
         indices=(index("a"), index("b")), snapshotted=None if held is None else frozenset(held), backups=backups

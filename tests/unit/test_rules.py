@@ -369,12 +369,12 @@ def test_a_node_that_someone_else_evacuates_may_not_stop() -> None:
 def test_an_old_or_incomplete_backup_warns() -> None:
     held = frozenset({"books"})
     now = seen().at
-    for backup in (BackupSeen("s1", now - timedelta(days=3), 0), BackupSeen("s1", now, 2)):
+    for backup in (BackupSeen("s1", now - timedelta(days=3)), BackupSeen("s1", now, partial="s2")):
         asked = rule_input(backup_check=True, snapshotted=held, backups={"books": backup})
         (finding,) = check_plan(asked)
         assert (finding.rule, finding.severity, finding.subject) == ("indices_backed_up", Severity.WARN, "books")
         assert "s1" in finding.evidence
-    fresh = BackupSeen("s1", now - timedelta(hours=3), 0)
+    fresh = BackupSeen("s1", now - timedelta(hours=3))
     assert check_plan(rule_input(backup_check=True, snapshotted=held, backups={"books": fresh})) == ()
 
 

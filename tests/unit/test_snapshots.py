@@ -13,8 +13,9 @@ from structlog.testing import capture_logs
 from shardlift.clock import Clock
 from shardlift.errors import BusyError, EngineError, RefusedError
 from shardlift.model import Cluster, SnapshotSettings, SnapshotState
+from shardlift.model.backups import REPOSITORY
 from shardlift.service.requests import UpgradeRequest
-from shardlift.service.snapshots import REPOSITORY, Snapshots
+from shardlift.service.snapshots import Snapshots
 from shardlift.simulator.engine import SimEngine
 from shardlift.store.snapshots import SnapshotStore
 from tests.worlds import NEW, Lab, open_lab
@@ -170,9 +171,9 @@ async def test_a_snapshot_without_a_primary_is_partial_and_backs_up_nothing(fast
         engine = SimEngine(lab.world)
         seen = await engine.observe()
         assert seen.snapshotted == frozenset()
-        assert {one.snapshot for one in seen.backups.values()} == {"by-hand"}
+        assert (seen.backups, set(seen.uncounted.values())) == ({}, {"by-hand is PARTIAL"})
         await engine.delete_snapshot(REPOSITORY, "by-hand")
-        assert (await engine.observe()).backups == {}
+        assert (await engine.observe()).uncounted == {}
 
 
 async def test_a_snapshot_whose_answer_was_lost_is_still_automatic(fast_home: Path) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Protocol, Self
 
 from shardlift.model import (
@@ -17,11 +17,13 @@ from shardlift.model import (
     Observation,
     Recovery,
     ReindexTask,
+    RepositorySeen,
     RetainedCopy,
     ShardCopy,
     SnapshotSeen,
     VotingSeen,
 )
+from shardlift.model.backups import Mount
 
 
 class Indices(Protocol):
@@ -202,11 +204,17 @@ class Engine(Protocol):
         Raises EngineError if a node cannot write to its `location`.
         """
 
-    async def repositories(self) -> tuple[str, ...]:
-        """Return the names of the repositories for snapshots."""
+    async def repositories(self) -> tuple[RepositorySeen, ...]:
+        """Return the repositories for snapshots, without reading any."""
 
-    async def snapshots(self, repository: str) -> tuple[SnapshotSeen, ...]:
-        """List a repository's snapshots, oldest first, with the running ones. Empty if there is no such repository."""
+    async def snapshots(self, repository: str, detailed: Collection[str] | None = None) -> tuple[SnapshotSeen, ...]:
+        """List a repository's snapshots, with the running ones. Empty if there is no such repository.
+
+        `detailed`: only these need their times, shards and version. The engine reads a file for each, which is slow.
+        """
+
+    async def mounts(self) -> tuple[Mount, ...]:
+        """Return the indices that read their documents from a snapshot."""
 
     async def take_snapshot(self, repository: str, name: str, indices: str) -> None:
         """Start a snapshot and return while it runs. `indices` are names and patterns joined by commas.

@@ -1,36 +1,95 @@
-"""Repositories and snapshots of a real cluster: the calls, and how to read their answers."""
+"""Repositories and snapshots of a real cluster: the calls, and how to read their answers.
+
+A repository has one file with the names, states and indices of all snapshots, and one more file for each snapshot. So
+the list is quick, but it has no times, and is sorted by name. The master also answers it from its memory, even if the
+files are gone. Only the details say how old a snapshot is, and that it still exists.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import itertools
+import re
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import replace
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from http import HTTPStatus
 from typing import Any, TypeVar
 from urllib.parse import quote
 
+from shardlift.cache import Cache
+from shardlift.engine import parse
 from shardlift.engine.calls import Call
 from shardlift.engine.transport import Json, Transport, error_reason
 from shardlift.errors import EngineError
-from shardlift.model import BackupSeen, IndexSeen, Observation, SnapshotSeen, SnapshotState
+from shardlift.model import Observation, RepositorySeen, SnapshotSeen, SnapshotState
+from shardlift.model.backups import Mount, Restore, mounts, with_backups
 from shardlift.printed import request
 
 T = TypeVar("T")
 
-_SNAPSHOT_PATIENCE_S = 30.0
+_PATIENCE_S = 30.0
+_STATE_PATIENCE_S = 50.0  # a master builds the mappings of all indices, though the filter drops them
 _FAILED = frozenset({500})
-_STATUS_REFUSED = 400
-_STATUS_MISSING = 404
-_DETAILED_SNAPSHOTS = 10  # of each repository, because the engine reads a file for each
+_PAGE, _PAGE_LENGTH, _PAGES_AT_ONCE = 20, 3000, 4  # a request's first line may have 4096 characters
+_FINISHED = {SnapshotState.SUCCESS, SnapshotState.PARTIAL}
+_MARK = "shardlift_cluster_uuid"
+_DETAILS = (
+    "snapshot", "uuid", "state", "start_time_in_millis", "end_time_in_millis", "shards", "version", f"metadata.{_MARK}",
+)  # fmt: skip
+# Details of finished snapshots never change. By the ids of cluster and snapshot, and without the indices.
+_KNOWN: Cache[tuple[str, str], SnapshotSeen] = Cache(50_000)
 
-REPOSITORIES = Call("GET", "/_snapshot/_all", master=True)
+REPOSITORIES = Call("GET", "/_snapshot/_all", {"filter_path": "*.type,*.settings.readonly"}, master=True)
+MOUNTS = Call(
+    "GET",
+    "/_cluster/state/metadata",
+    {"flat_settings": "true", "filter_path": "metadata.indices.*.settings.*snapshot*"},
+    patience_s=_STATE_PATIENCE_S,
+    master=True,
+)
+
+
+@dataclass
+class _Shelf:
+    """What we know of one repository so far. `fresh`: the snapshots for whose details we have just asked."""
+
+    name: str
+    cluster_uuid: str | None
+    snapshots: dict[str, SnapshotSeen] = field(default_factory=dict)
+    fresh: set[str] = field(default_factory=set)
+    problem: str = ""
+
+    def remember(self) -> list[str]:
+        """Fill in the details that this process has read before. Return the names of the other snapshots."""
+        for name, listed in self.snapshots.items():
+            known = _KNOWN.get((self.cluster_uuid or "", listed.uuid))
+            if known is not None and listed.state is known.state:
+                self.snapshots[name] = replace(known, indices=listed.indices)
+        return [name for name, one in self.snapshots.items() if one.started_at is None]
+
+    def learn(self, name: str, details: SnapshotSeen | None) -> None:
+        """Note the details. A finished snapshot without any has lost its file, so nobody can restore it."""
+        listed = self.snapshots[name]
+        self.fresh.add(name)
+        if details is None:
+            state = listed.state if listed.state is SnapshotState.RUNNING else SnapshotState.FAILED
+            details = replace(listed, state=state, started_at=None, ended_at=None)
+        self.snapshots[name] = replace(details, indices=listed.indices)
+        if self.cluster_uuid and details.uuid and details.state is not SnapshotState.RUNNING:
+            _KNOWN.put((self.cluster_uuid, details.uuid), replace(details, indices=()))
 
 
 class RestSnapshots(ABC):
-    """The part of `engine.rest.RestEngine` that is about snapshots."""
+    """The part of `engine.rest.RestEngine` that is about snapshots.
+
+    `repository_s`: how long an observation waits for a repository.
+    """
 
     _transport: Transport
+    refused: list[str]
+    repository_s = _PATIENCE_S
 
     @abstractmethod
     async def _ask(self, call: Call, read: Callable[[Any], T]) -> T: ...
@@ -49,16 +108,22 @@ class RestSnapshots(ABC):
                 f"{request('PUT /_snapshot/{}', name)}: {error_reason(answer, '')}", status=answer.get("status")
             )
 
-    async def repositories(self) -> tuple[str, ...]:
-        return await self._ask(REPOSITORIES, tuple)
+    async def repositories(self) -> tuple[RepositorySeen, ...]:
+        return await self._ask(REPOSITORIES, repositories)
 
-    async def snapshots(self, repository: str) -> tuple[SnapshotSeen, ...]:
+    async def snapshots(self, repository: str, detailed: Collection[str] | None = None) -> tuple[SnapshotSeen, ...]:
+        shelf = _Shelf(repository, await self._transport.identity.cluster_uuid())
         try:
-            return await self._ask(all_snapshots_call(repository), all_snapshots)
+            await self._list(shelf)
         except EngineError as error:
-            if error.status == _STATUS_MISSING:
+            if error.status == HTTPStatus.NOT_FOUND:
                 return ()
             raise
+        await self._detail(shelf, shelf.remember() if detailed is None else shelf.snapshots.keys() & detailed)
+        return tuple(shelf.snapshots.values())
+
+    async def mounts(self) -> tuple[Mount, ...]:
+        return await self._ask(MOUNTS, mounted)
 
     async def take_snapshot(self, repository: str, name: str, indices: str) -> None:
         """If the engine gets the call twice, it answers that the snapshot exists already. That is a success.
@@ -67,172 +132,247 @@ class RestSnapshots(ABC):
         """
         closed = await self._closed_count()
         if indices != "*" and not await self._transport.ask(matching_call(indices, closed=closed)):
-            raise EngineError(f"no index matches {indices}", status=_STATUS_MISSING)
+            raise EngineError(f"no index matches {indices}", status=HTTPStatus.NOT_FOUND.value)
+        cluster_uuid = await self._transport.identity.cluster_uuid()
         try:
-            await self._transport.ask(take_snapshot_call(repository, name, indices, closed=closed))
+            await self._transport.ask(take_snapshot_call(repository, name, indices, cluster_uuid, closed=closed))
         except EngineError as error:
-            if error.status != _STATUS_REFUSED or "already" not in error.message:
+            if error.status != HTTPStatus.BAD_REQUEST or "already" not in error.message:
                 raise
 
     async def delete_snapshot(self, repository: str, name: str) -> None:
         await self._transport.ask(delete_snapshot_call(repository, name))
 
     async def _with_backups(self, seen: Observation) -> Observation:
-        listings = await self._or_none(self._snapshot_listings())
-        if listings is None:
+        """Return the observation with the backup of each index. Each repository has its own time, and its own fate."""
+        found: tuple[RepositorySeen, ...] | None = await self._or_none(self.repositories())
+        if found is None:
             return seen
-        held = snapshotted(listings.values(), seen.indices)
-        return replace(seen, snapshotted=held, backups=await self._backups(listings, seen.indices))
+        cluster_uuid = await self._transport.identity.cluster_uuid()
+        shelves = {one.name: _Shelf(one.name, cluster_uuid) for one in found if not one.read_only}
+        restored = (await self._or_none(self._restores()) if shelves else None) or {}
+        await asyncio.gather(*(self._survey(shelf, seen, restored) for shelf in shelves.values()))
+        judged = [replace(one, problem=shelves[one.name].problem) if one.name in shelves else one for one in found]
+        # What was only remembered may be gone.
+        proven = {
+            shelf.name: [
+                one if name in shelf.fresh or one.state is not SnapshotState.SUCCESS else replace(one, ended_at=None)
+                for name, one in shelf.snapshots.items()
+            ]
+            for shelf in shelves.values()
+        }
+        return await asyncio.to_thread(with_backups, seen, judged, proven, restored)
 
-    async def _snapshot_listings(self) -> dict[str, Any]:
-        """Return names, states and indices of all snapshots, by repository."""
-        repositories = await self.repositories()
-        listings = (self._ask(snapshots_call(name), listing) for name in repositories)
-        return dict(zip(repositories, await asyncio.gather(*listings), strict=True))
+    async def _restores(self) -> dict[str, Restore]:
+        return await self._ask(restores_call(closed=await self._closed_count()), restores)
 
-    async def _backups(self, listings: dict[str, Any], indices: tuple[IndexSeen, ...]) -> dict[str, BackupSeen]:
-        """Return the newest snapshot of each index in any repository, without details if the engine has none."""
-        newest: dict[str, BackupSeen] = {}
-        for repository, listed in listings.items():
-            names = newest_listed(listed, indices, _DETAILED_SNAPSHOTS)
-            call = snapshot_details_call(repository, names)
-            details = await self._or_none(self._ask(call, snapshot_details)) if names else None
-            found = backups(listed, details or {}, indices)
-            newest.update((name, newer(newest.get(name), backup)) for name, backup in found.items())
-        return newest
+    async def _survey(self, shelf: _Shelf, seen: Observation, restored: Mapping[str, Restore]) -> None:
+        """Read the repository as far as it answers in time. Note why if that is not all."""
+        try:
+            async with asyncio.timeout(self.repository_s):
+                await self._find_newest(shelf, seen, restored)
+        except TimeoutError:
+            what = f"only {len(shelf.fresh)} of its {len(shelf.snapshots)} snapshots" if shelf.snapshots else "nothing"
+            shelf.problem = f"the engine has read {what} within {self.repository_s:.0f} s"
+        except EngineError as error:
+            shelf.problem = error.message
+            if error.status == HTTPStatus.FORBIDDEN:
+                self.refused.append(error.message)
+
+    async def _find_newest(self, shelf: _Shelf, seen: Observation, restored: Mapping[str, Restore]) -> None:
+        """Learn the times of all snapshots with a present index. Those that decide must be readable now."""
+        await self._list(shelf)
+        present = {index.name for index in seen.indices}
+        shelf.snapshots = {name: one for name, one in shelf.snapshots.items() if not present.isdisjoint(one.indices)}
+        finished = {name for name, one in shelf.snapshots.items() if one.state in _FINISHED}
+        unknown = finished.intersection(shelf.remember())
+        while True:  # each round reads snapshots that it has not read before
+            judged = await asyncio.to_thread(with_backups, seen, (), {shelf.name: shelf.snapshots.values()}, restored)
+            asked = {one.snapshot for one in judged.backups.values()} - shelf.fresh or unknown - shelf.fresh
+            if not asked:
+                break
+            await self._detail(shelf, asked)
+        lost = sorted(name for name in finished if shelf.snapshots[name].started_at is None)
+        if lost:  # the engine says why if it may not leave the snapshot out
+            await self._read(details_call(shelf.name, lost[-1:], all_of_them=True), lambda _: None)
+
+    async def _list(self, shelf: _Shelf) -> None:
+        shelf.snapshots = await self._read(snapshots_call(shelf.name), listed)
+
+    async def _detail(self, shelf: _Shelf, names: Iterable[str]) -> None:
+        """Read the details of these snapshots, a few pages at a time."""
+        pages = _pages(_likely_newest_first(names))
+
+        async def work() -> None:
+            for page in pages:
+                found = await self._read(details_call(shelf.name, page), lambda body: details(body, shelf.cluster_uuid))
+                for name in page:
+                    shelf.learn(name, found.get(name))
+
+        for result in await asyncio.gather(*(work() for _ in range(_PAGES_AT_ONCE)), return_exceptions=True):
+            if result is not None:
+                raise result
+
+    async def _read(self, call: Call, read: Callable[[Any], T]) -> T:
+        """Ask for something in a repository. If that is broken, no other node would answer anything else."""
+        answer: T | str = await self._ask(
+            replace(call, answers=_FAILED), lambda body: error_reason(body, "") if "error" in body else read(body)
+        )
+        if not isinstance(answer, str):
+            return answer
+        if answer.startswith(("repository_", "snapshot_")):
+            raise EngineError(f"{call.method} {call.path}: {answer}", status=HTTPStatus.INTERNAL_SERVER_ERROR.value)
+        return await self._ask(call, read)
+
+
+def _likely_newest_first(names: Iterable[str]) -> list[str]:
+    """Return the last name of each series, such as `nightly-*`, then the last but one. Time may run out."""
+    series: dict[str, list[str]] = {}
+    for name in sorted(names, reverse=True):
+        series.setdefault(re.split(r"\d", name, maxsplit=1)[0], []).append(name)
+    return [name for turn in itertools.zip_longest(*series.values()) for name in turn if name is not None]
+
+
+def _pages(names: Iterable[str]) -> Iterator[list[str]]:
+    page: list[str] = []
+    for name in names:
+        if page and (len(page) == _PAGE or len(_joined([*page, name])) > _PAGE_LENGTH):
+            yield page
+            page = []
+        page.append(name)
+    if page:
+        yield page
+
+
+# calls
 
 
 def snapshots_call(repository: str) -> Call:
-    """List names, states and indices of all snapshots. The repository has them in one file."""
-    fields = _fields("snapshots.", ("snapshot", "state", "indices"))
-    return Call("GET", f"{_repository(repository)}/_all", {"verbose": "false", "filter_path": fields}, master=True)
+    """List names, states and indices of all snapshots."""
+    params = {"verbose": "false", "filter_path": _fields("snapshots.", ("snapshot", "uuid", "state", "indices"))}
+    return Call("GET", f"{_repository(repository)}/_all", params, patience_s=_PATIENCE_S, master=True)
 
 
-def snapshot_details_call(repository: str, names: tuple[str, ...]) -> Call:
-    """Return details of some snapshots. The repository has one file for each."""
-    path = f"{_repository(repository)}/{','.join(quote(name, safe='') for name in names)}"
-    fields = _fields("snapshots.", ("snapshot", "end_time_in_millis", "shards.failed"))
-    return Call("GET", path, {"ignore_unavailable": "true", "filter_path": fields}, master=True)
+def details_call(repository: str, names: Sequence[str], *, all_of_them: bool = False) -> Call:
+    """Return details of some snapshots. The engine leaves out those that it cannot read, or fails: `all_of_them`."""
+    params = {"ignore_unavailable": str(not all_of_them).lower(), "filter_path": _fields("snapshots.", _DETAILS)}
+    return Call("GET", f"{_repository(repository)}/{_joined(names)}", params, patience_s=_PATIENCE_S, master=True)
 
 
-def all_snapshots_call(repository: str) -> Call:
-    """List every snapshot with all details."""
-    names = ("snapshot", "state", "indices", "start_time_in_millis", "end_time_in_millis", "shards", "version")
-    return Call("GET", f"{_repository(repository)}/_all", {"filter_path": _fields("snapshots.", names)}, master=True)
+def restores_call(*, closed: bool) -> Call:
+    """Return how the present copies came to their nodes. `closed`: also those of hidden and closed indices."""
+    names = ("start_time_in_millis", "source.repository", "source.snapshot", "source.index")
+    params = {"filter_path": _fields("*.shards.", names)} | ({"expand_wildcards": "all"} if closed else {})
+    return Call("GET", "/_recovery", params)
 
 
 def add_repository_call(name: str, settings: Mapping[str, str]) -> Call:
     """The engine answers 500 if a node cannot use the location. No other node would answer anything else."""
     body = {"type": "fs", "settings": dict(settings)}
-    return Call("PUT", _repository(name), body=body, answers=_FAILED, patience_s=_SNAPSHOT_PATIENCE_S, master=True)
+    return Call("PUT", _repository(name), body=body, answers=_FAILED, patience_s=_PATIENCE_S, master=True)
 
 
-def take_snapshot_call(repository: str, name: str, indices: str, *, closed: bool) -> Call:
-    """Start a snapshot. The engine answers before it ends. `closed`: patterns also match closed indices."""
+def take_snapshot_call(repository: str, name: str, indices: str, cluster_uuid: str | None, *, closed: bool) -> Call:
+    """Start a snapshot. The engine answers before it ends. `closed`: patterns also match closed indices.
+
+    Nothing else in a snapshot names its cluster. Elasticsearch before 7.3 drops the metadata.
+    """
     path = f"{_repository(repository)}/{quote(name, safe='')}"
-    body = {"indices": indices, "expand_wildcards": "all" if closed else "open"}
+    body: dict[str, object] = {"indices": indices, "expand_wildcards": "all" if closed else "open"}
+    if cluster_uuid is not None:
+        body["metadata"] = {_MARK: cluster_uuid}
     return Call("PUT", path, {"wait_for_completion": "false"}, body=body, master=True)
 
 
 def matching_call(indices: str, *, closed: bool) -> Call:
-    """Return a setting of each index that names and patterns match. The engine answers 404 for an unknown name."""
-    path = f"/{quote(indices, safe=',*')}/_settings/index.uuid"
-    return Call("GET", path, {"expand_wildcards": "all" if closed else "open"}, master=True)
+    """Return the indices that names and patterns match. The cluster state needs no privilege for indices."""
+    params = {"expand_wildcards": "all" if closed else "open", "filter_path": "metadata.indices.*.state"}
+    path = f"/_cluster/state/metadata/{quote(indices, safe=',*')}"
+    return Call("GET", path, params, patience_s=_STATE_PATIENCE_S, master=True)
 
 
 def delete_snapshot_call(repository: str, name: str) -> Call:
     path = f"{_repository(repository)}/{quote(name, safe='')}"
-    return Call("DELETE", path, answers=frozenset({404}), patience_s=_SNAPSHOT_PATIENCE_S, master=True)
+    return Call("DELETE", path, answers=frozenset({404}), patience_s=_PATIENCE_S, master=True)
 
 
 def _repository(name: str) -> str:
     return f"/_snapshot/{quote(name, safe='')}"
 
 
+def _joined(names: Iterable[str]) -> str:
+    return ",".join(quote(name, safe="") for name in names)
+
+
 def _fields(prefix: str, names: tuple[str, ...]) -> str:
     return ",".join(prefix + name for name in names)
 
 
-def all_snapshots(body: Json) -> tuple[SnapshotSeen, ...]:
-    """Return a repository's snapshots. A state that Shardlift does not know, such as INCOMPATIBLE, counts as failed."""
-    return tuple(_snapshot(one) for one in body.get("snapshots", ()))
+# answers: each function raises as those of `engine.parse`
 
 
-def _snapshot(entry: Json) -> SnapshotSeen:
-    state = SnapshotState(entry["state"]) if entry["state"] in {*SnapshotState} else SnapshotState.FAILED
-    shards = entry.get("shards", {})
+def repositories(body: Json) -> tuple[RepositorySeen, ...]:
+    """Read `_snapshot/_all`. Nobody can write to a repository of the type `url`."""
+    return tuple(
+        RepositorySeen(
+            name, one["type"] == "url" or parse.flat_value(one.get("settings", {}).get("readonly")) == "true"
+        )
+        for name, one in sorted(body.items())
+    )
+
+
+def listed(body: Json) -> dict[str, SnapshotSeen]:
+    """Return a repository's snapshots by name, without their details."""
+    return {
+        one["snapshot"]: SnapshotSeen(
+            one["snapshot"], _state(one), tuple(one.get("indices", ())), None, None, 0, 0, uuid=one.get("uuid", "")
+        )
+        for one in body.get("snapshots", ())
+    }
+
+
+def details(body: Json, cluster_uuid: str | None) -> dict[str, SnapshotSeen]:
+    """Return snapshots by name, without their indices. `cluster_uuid`: of the cluster that has answered."""
+    return {one["snapshot"]: _details(one, cluster_uuid) for one in body.get("snapshots", ())}
+
+
+def _details(entry: Json, cluster_uuid: str | None) -> SnapshotSeen:
+    state, shards = _state(entry), entry.get("shards", {})
+    taken_of = (entry.get("metadata") or {}).get(_MARK)
     return SnapshotSeen(
         name=entry["snapshot"],
         state=state,
-        indices=tuple(entry["indices"]),
+        indices=(),
         started_at=_moment(entry.get("start_time_in_millis")),
         ended_at=None if state is SnapshotState.RUNNING else _moment(entry.get("end_time_in_millis")),
         shards=shards.get("total", 0),
         failed_shards=shards.get("failed", 0),
         version=entry.get("version", ""),
+        uuid=entry.get("uuid", ""),
+        foreign=None not in (taken_of, cluster_uuid) and taken_of != cluster_uuid,
     )
+
+
+def _state(entry: Json) -> SnapshotState:
+    """A state that Shardlift does not know, such as INCOMPATIBLE, counts as failed."""
+    return SnapshotState(entry["state"]) if entry.get("state") in {*SnapshotState} else SnapshotState.FAILED
 
 
 def _moment(millis: int | None) -> datetime | None:
     return datetime.fromtimestamp(millis / 1000, UTC) if millis else None
 
 
-def listing(body: Json) -> Json:
-    """Check that a list of snapshots has the fields that the functions below need, and return it."""
-    for one in body.get("snapshots", ()):
-        _ = one["snapshot"], one["state"], one["indices"]
-    return body
+def restores(body: Json) -> dict[str, Restore]:
+    """Return the restored indices in `_recovery`. A copy forgets its origin when it moves, or its node restarts."""
+    found = {}
+    for index, value in body.items():
+        for entry in sorted(value["shards"], key=lambda one: -one["start_time_in_millis"]):
+            source, at = entry.get("source", {}), _moment(entry["start_time_in_millis"])
+            if "snapshot" in source and at is not None:
+                found[index] = Restore(at, source["repository"], source["snapshot"], source["index"])
+    return found
 
 
-def snapshotted(listings: Iterable[Json], found: Iterable[IndexSeen]) -> frozenset[str]:
-    """Return the indices that are in a successful snapshot of any repository. `listings`: one per repository."""
-    safe = {
-        index
-        for listing in listings
-        for snapshot in listing.get("snapshots", ())
-        if snapshot["state"] == "SUCCESS"
-        for index in snapshot["indices"]
-    }
-    return frozenset(index.name for index in found if index.name in safe)
-
-
-def newest_listed(listing: Json, found: Iterable[IndexSeen], limit: int) -> tuple[str, ...]:
-    """Return the last `limit` finished snapshots of a repository with any of these indices, in the engine's order.
-
-    The engine sorts them by time, or by name if the repository has no times.
-    """
-    names = {index.name for index in found}
-    held = [one["snapshot"] for one in _finished(listing) if not names.isdisjoint(one["indices"])]
-    return tuple(held[-limit:])
-
-
-def snapshot_details(body: Json) -> dict[str, BackupSeen]:
-    """Return details by snapshot name, from `_snapshot/<repository>/<names>`."""
-    return {one["snapshot"]: _backup(one) for one in body.get("snapshots", ())}
-
-
-def _backup(entry: Json) -> BackupSeen:
-    return BackupSeen(
-        entry["snapshot"], _moment(entry.get("end_time_in_millis")), entry.get("shards", {}).get("failed")
-    )
-
-
-def backups(listing: Json, details: Mapping[str, BackupSeen], found: Iterable[IndexSeen]) -> dict[str, BackupSeen]:
-    """Return the newest finished snapshot of each index in one repository. `details`: of some of the snapshots."""
-    names = {index.name for index in found}
-    newest: dict[str, BackupSeen] = {}
-    for entry in _finished(listing):
-        backup = details.get(entry["snapshot"], BackupSeen(entry["snapshot"], None, None))
-        newest.update((name, newer(newest.get(name), backup)) for name in names.intersection(entry["indices"]))
-    return newest
-
-
-def newer(one: BackupSeen | None, other: BackupSeen) -> BackupSeen:
-    """Return the snapshot that ended later, or the second one if that is unknown."""
-    if one is None or one.ended_at is None:
-        return other
-    return one if other.ended_at is None or other.ended_at < one.ended_at else other
-
-
-def _finished(listing: Json) -> Iterator[Json]:
-    return (one for one in listing.get("snapshots", ()) if one["state"] in {"SUCCESS", "PARTIAL"})
+def mounted(state: Json) -> tuple[Mount, ...]:
+    """Return the mounted indices, from a cluster state's metadata with flat settings."""
+    return mounts({name: one["settings"] for name, one in state.get("metadata", {}).get("indices", {}).items()})

@@ -61,7 +61,15 @@ from shardlift.model.policy import Gates, OnBreach, Policy, Window, next_opening
 from shardlift.model.readiness import Deprecation, HostSeen, Readiness, TemplateSeen
 from shardlift.model.reindexing import WRITE_BLOCK, IndexBody, Rebuild, ReindexPlan, ReindexTask
 from shardlift.model.simulation import SPEED, SPEED_MAX, Fault, FaultKind, Simulation
-from shardlift.model.snapshot import FREQUENCIES, Snapshot, SnapshotSeen, SnapshotSettings, SnapshotState, parse_period
+from shardlift.model.snapshot import (
+    FREQUENCIES,
+    RepositorySeen,
+    Snapshot,
+    SnapshotSeen,
+    SnapshotSettings,
+    SnapshotState,
+    parse_period,
+)
 from shardlift.model.sub_step import AT_ONCE, SubStep
 from shardlift.model.task import WORK_DONE_AT, StepRow, StepStatus, Task, TaskKind, TaskStatus, partial_account
 from shardlift.model.upgrade_path import Hop, PlannedHop, UpgradePath, UpgradePathStatus

@@ -13,6 +13,7 @@ from functools import cached_property
 
 from shardlift.model.image import EngineKind, Version
 from shardlift.model.readiness import Readiness
+from shardlift.model.snapshot import RepositorySeen
 
 _LEASE_SHARE = 0.05
 # Elasticsearch #69334, OpenSearch #21217.
@@ -259,15 +260,12 @@ class VotingSeen:
 
 @dataclass(frozen=True, slots=True)
 class BackupSeen:
-    """The newest finished snapshot, whole or partial, that holds an index.
-
-    `ended_at` and `failed_shards` (of all its indices) are None where the repository was not asked for them: details
-    are read of the newest snapshots only.
-    """
+    """The newest successful snapshot that holds an index. `partial`: a newer one that lacks shards, if there is one."""
 
     snapshot: str
     ended_at: datetime | None
-    failed_shards: int | None
+    repository: str = ""
+    partial: str = ""
 
 
 @dataclass(frozen=True)
@@ -280,7 +278,7 @@ class Observation:
     indices found on a disk but not in the cluster; `leaving` names members that somebody has announced to shut down
     (Elasticsearch's `_nodes/shutdown`); `jobs` names the features (`ml`, `transform`) with running jobs that no upgrade
     mode has paused. What could not be read is None, except `backups`, which then lacks the index. `readiness` is None
-    if nobody asked for it.
+    if nobody asked for it. `uncounted` says for an index without a backup why a snapshot with its name is none.
     """
 
     at: datetime
@@ -299,6 +297,8 @@ class Observation:
     leaving: frozenset[str] = frozenset()
     jobs: frozenset[str] = frozenset()
     readiness: Readiness | None = None
+    uncounted: Mapping[str, str] = field(default_factory=dict)
+    repositories: tuple[RepositorySeen, ...] = ()
 
     # Maps built when first asked for, once for all rules: a big cluster has a hundred thousand copies.
 

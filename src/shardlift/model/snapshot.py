@@ -26,6 +26,7 @@ class SnapshotSeen:
     """A snapshot as the engine lists it. `ended_at` is None while it runs.
 
     `version`: of the engine that took it, empty if unknown. Newer Elasticsearch names a range, such as `8.12.0-8.12.2`.
+    `foreign`: Shardlift has taken it of another cluster. Times are None if nobody has read its details.
     """
 
     name: str
@@ -36,6 +37,17 @@ class SnapshotSeen:
     shards: int
     failed_shards: int
     version: str = ""
+    uuid: str = ""
+    foreign: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class RepositorySeen:
+    """A repository of snapshots. `problem`: why Shardlift could not read all of it, if it has tried."""
+
+    name: str
+    read_only: bool = False
+    problem: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,7 +23,8 @@ class LastSnapshots:
 def last_snapshots(seen: Observation) -> LastSnapshots:
     """Return what a cluster could be restored from."""
     names = {index.name for index in seen.indices}
-    if seen.snapshotted is None:
+    unread = any(one.problem for one in seen.repositories)
+    if seen.snapshotted is None or (unread and not names <= seen.snapshotted):
         return LastSnapshots(len(names), None)
     ended = [(one.ended_at, name) for name, one in seen.backups.items() if one.ended_at is not None and name in names]
     at, oldest = min(ended, default=(None, None))

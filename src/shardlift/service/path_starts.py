@@ -20,7 +20,7 @@ async def snapshot_wait(snapshots: Snapshots, cluster: Cluster, path: UpgradePat
     """
     name, evidence = f"before-{path.id[:8]}", {"cluster": cluster.name, "image": target}
     try:
-        found = next((one for one in await snapshots.list(cluster) if one.seen.name == name), None)
+        found = await snapshots.find(cluster, name)
         found = found or await snapshots.create(cluster, name, description=f"Before the upgrade to {target}")
     except BusyError as error:
         return Wait(WaitKind.OTHER, f"its snapshot, which cannot begin yet: {error.message}")

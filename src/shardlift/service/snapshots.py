@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import re
 import uuid
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import timedelta
 
@@ -23,15 +23,15 @@ from shardlift.execution.backend import Backend
 from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.protocol import Owner, able
 from shardlift.model import FREQUENCIES, Cluster, Snapshot, SnapshotSeen, SnapshotSettings, SnapshotState, parse_period
+from shardlift.model.backups import REPOSITORY, Mount, own_repository
 from shardlift.model.values import listed
-from shardlift.printed import command, request
+from shardlift.printed import command, named
 from shardlift.readable import some
 from shardlift.service.audit import note
 from shardlift.store.leases import Lease
 from shardlift.store.snapshots import AutomaticSnapshots, Note, SnapshotStore
 from shardlift.store.store import Store, require_free
 
-REPOSITORY = "shardlift"
 _SNAPSHOTS_MAX = 500
 _KEEP_DAYS_MAX = 90
 _LOOK_S = 30.0
@@ -67,6 +67,21 @@ class Snapshots:
         async with self._backend.engine(cluster) as engine:
             return await self._list(cluster, engine)
 
+    async def find(self, cluster: Cluster, name: str) -> Snapshot | None:
+        """Return the snapshot of this name. Quicker than the list. Raises EngineError."""
+        async with self._backend.engine(cluster) as engine:
+            return await self._find(cluster, engine, name)
+
+    async def obstacle(self, cluster: Cluster) -> ShardliftError | None:
+        """Return why no snapshot could begin, even once the cluster is free. Changes nothing."""
+        try:
+            async with self._backend.engine(cluster) as engine:
+                listed = await engine.snapshots(await _repository(cluster, engine, writes=True), ())
+            await self._require_room(cluster, {one.name for one in listed})
+        except (NoRepositoryError, UsageError, EngineError) as error:
+            return error
+        return None
+
     async def create(self, cluster: Cluster, name: str, *, description: str = "", indices: str = "") -> Snapshot:
         """Start a snapshot and return while it runs. `indices`: names and patterns joined by commas; all by default.
 
@@ -83,10 +98,13 @@ class Snapshots:
             return await self._create(cluster, engine, name, indices, Note(description))
 
     async def delete(self, cluster: Cluster, ref: str) -> None:
-        """Delete a snapshot, given by id or name. One that runs is stopped. Raises NotFoundError and BusyError."""
+        """Delete a snapshot, given by id or name. One that runs is stopped.
+
+        Raises NotFoundError, BusyError, and RefusedError if an index is mounted from it.
+        """
         note("snapshot.delete", project_id=cluster.project_id, cluster_id=cluster.id)
         async with self._acting(cluster) as engine:
-            found = [one for one in await self._list(cluster, engine) if ref in {one.id, one.seen.name}]
+            found = [one for one in await self._list(cluster, engine, ()) if ref in {one.id, one.seen.name}]
             if not found:
                 raise NotFoundError(
                     f"cluster {cluster.name} has no snapshot {ref!r}",
@@ -95,20 +113,19 @@ class Snapshots:
                     remedy=f"`{command('shardlift snapshot list {}', cluster.name)}` shows them",
                 )
             note("snapshot.delete", subject=found[0].seen.name)
-            await engine.delete_snapshot(await _repository(cluster, engine), found[0].seen.name)
+            await _delete(cluster, engine, found[:1])
 
     async def configure(self, cluster: Cluster, settings: SnapshotSettings, *, delete_automatic: bool = False) -> None:
         """Store how the cluster's snapshots are taken. A changed schedule counts from now on.
 
-        `delete_automatic`: delete all automatic snapshots too. Raises UsageError that names the wrong field.
+        `delete_automatic`: delete all automatic snapshots too. Raises UsageError that names the wrong field, and
+        RefusedError if an index is mounted from one of these snapshots.
         """
         note("snapshot.policy", project_id=cluster.project_id, cluster_id=cluster.id)
         _check_settings(settings)
         if delete_automatic:
             async with self._acting(cluster) as engine:
-                for one in await self._list(cluster, engine):
-                    if one.automatic:
-                        await engine.delete_snapshot(await _repository(cluster, engine), one.seen.name)
+                await _delete(cluster, engine, [one for one in await self._automatic(cluster, engine) if one.automatic])
         before = cluster.snapshots
         same = (before.automatic, before.period, before.frequency) == (
             settings.automatic,
@@ -148,15 +165,16 @@ class Snapshots:
     async def _take_due(self, wanted: AutomaticSnapshots, name: str) -> None:
         cluster = await self._store.cluster(wanted.cluster_id)
         async with self._acting(cluster) as engine:
-            listed = await self._list(cluster, engine)
-            if name in {one.seen.name for one in listed}:
+            listed = await self._automatic(cluster, engine, name)
+            # Another cluster's snapshot may have the name. Then this one fails, and the log says so.
+            if name in {one.seen.name for one in listed if not one.seen.foreign}:
                 return  # a crash came between the snapshot and its record
             await self._expire(cluster, engine, listed)
             await self._create(cluster, engine, name, wanted.settings.indices, Note(automatic=True))
             _log.info("automatic snapshot", cluster=cluster.name, snapshot=name)
 
     async def _expire(self, cluster: Cluster, engine: Engine, listed: tuple[Snapshot, ...]) -> None:
-        """Delete automatic snapshots that are too old, but never the newest good one."""
+        """Delete automatic snapshots that are too old, but never the newest good one, nor one that an index needs."""
         before = self._clock.now() - timedelta(days=cluster.snapshots.keep_days)
         automatic = [one for one in listed if one.automatic]
         newest = next((one for one in automatic if one.seen.state is SnapshotState.SUCCESS), None)
@@ -164,15 +182,15 @@ class Snapshots:
             if one is newest or one.seen.started_at is None or one.seen.started_at >= before:
                 continue
             try:
-                await engine.delete_snapshot(await _repository(cluster, engine), one.seen.name)
-            except EngineError as error:  # no reason to go without a new snapshot
+                await _delete(cluster, engine, [one])
+            except (EngineError, RefusedError) as error:  # no reason to go without a new snapshot
                 _log.warning("old snapshot stays", cluster=cluster.name, snapshot=one.seen.name, error=error.message)
 
     # inside
 
     async def _create(self, cluster: Cluster, engine: Engine, name: str, indices: str, about: Note) -> Snapshot:
-        repository = await _repository(cluster, engine)
-        listed = await engine.snapshots(repository)
+        repository = await _repository(cluster, engine, writes=True)
+        listed = await engine.snapshots(repository, ())
         running = next((one.name for one in listed if one.state is SnapshotState.RUNNING), None)
         if running is not None:
             raise BusyError(
@@ -182,16 +200,11 @@ class Snapshots:
                 remedy=f"wait until `{command('shardlift snapshot list {}', cluster.name)}` shows that it has ended",
             )
         names = {one.name for one in listed}
-        if name in names or len(names) >= _SNAPSHOTS_MAX:
+        if name in names:
             raise UsageError(
-                f"there is a snapshot {name!r} already"
-                if name in names
-                else f"there are {len(names)} snapshots already",
-                field="name",
-                value=name,
-                remedy="choose another name, or delete old ones with "
-                f"`{command('shardlift snapshot delete {} NAME', cluster.name)}`",
+                f"there is a snapshot {name!r} already", field="name", value=name, remedy="choose another name"
             )
+        await self._require_room(cluster, names, name)
         if kind_of(cluster.driver).owned:
             await self._add_repository(cluster, engine)
         # The note comes first: if the answer is lost or we crash, an automatic snapshot must still expire.
@@ -206,10 +219,22 @@ class Snapshots:
             raise
         if not cluster.snapshots.enabled:
             await self._kept.enable(cluster.id)
-        begun = next((one for one in await self._list(cluster, engine) if one.seen.name == name), None)
+        begun = await self._find(cluster, engine, name)
         if begun is None:
             raise EngineError(f"the engine accepted snapshot {name}, but does not list it", remedy="try again")
         return begun
+
+    async def _require_room(self, cluster: Cluster, names: Collection[str], name: str | None = None) -> None:
+        """Only Shardlift's own snapshots count. Lifecycle policies keep one for each mounted index."""
+        own = len((await self._kept.notes(cluster.id)).keys() & names)
+        if own >= _SNAPSHOTS_MAX:
+            raise UsageError(
+                f"Shardlift has taken {own} snapshots of {cluster.name} already",
+                field="name",
+                value=name,
+                remedy=f"`{command('shardlift snapshot list {}', cluster.name)}` shows them; delete an old one with "
+                f"`{command('shardlift snapshot delete {} NAME', cluster.name)}`, and nobody can restore it any more",
+            )
 
     async def _add_repository(self, cluster: Cluster, engine: Engine) -> None:
         owner = able(self._backend.hosts(cluster), Owner, "create a folder for snapshots")
@@ -231,14 +256,24 @@ class Snapshots:
                 f"`{command('shardlift restart {}', cluster.name)}`; an upgrade adds it too",
             ) from None
 
-    async def _list(self, cluster: Cluster, engine: Engine) -> tuple[Snapshot, ...]:
+    async def _automatic(self, cluster: Cluster, engine: Engine, *more: str) -> tuple[Snapshot, ...]:
+        """Return all snapshots, with the details of the automatic ones and of `more`."""
+        notes = await self._kept.notes(cluster.id)
+        return await self._list(cluster, engine, {*more, *(name for name, one in notes.items() if one.automatic)})
+
+    async def _find(self, cluster: Cluster, engine: Engine, name: str) -> Snapshot | None:
+        return next((one for one in await self._list(cluster, engine, {name}) if one.seen.name == name), None)
+
+    async def _list(
+        self, cluster: Cluster, engine: Engine, detailed: Collection[str] | None = None
+    ) -> tuple[Snapshot, ...]:
         try:
             repository = await _repository(cluster, engine)
         except NoRepositoryError:
             return ()
-        seen, notes = await asyncio.gather(engine.snapshots(repository), self._kept.notes(cluster.id))
+        seen, notes = await asyncio.gather(engine.snapshots(repository, detailed), self._kept.notes(cluster.id))
         none = Note()
-        found = [_snapshot(cluster, one, notes.get(one.name, none)) for one in seen]
+        found = [_snapshot(cluster, one, none if one.foreign else notes.get(one.name, none)) for one in seen]
         return tuple(sorted(found, key=_started_s, reverse=True))
 
     @asynccontextmanager
@@ -251,22 +286,44 @@ class Snapshots:
                 yield engine
 
 
-async def _repository(cluster: Cluster, engine: Engine) -> str:
-    """Return the repository of the cluster. Raises NoRepositoryError.
+async def _delete(cluster: Cluster, engine: Engine, snapshots: Sequence[Snapshot]) -> None:
+    """Delete these snapshots, or none if an index needs one. Elasticsearch itself would delete it all the same."""
+    if not snapshots:
+        return
+    mounts = await engine.mounts()
+    for one in snapshots:
+        _require_unneeded(one.seen, mounts)
+    repository = await _repository(cluster, engine)
+    for one in snapshots:
+        await engine.delete_snapshot(repository, one.seen.name)
 
-    For an adopted one, that is the one with the name of its bucket, else `shardlift`, else its only one.
-    """
+
+def _require_unneeded(snapshot: SnapshotSeen, mounts: Sequence[Mount]) -> None:
+    if indices := [named(mount.index) for mount in mounts if mount.needs(snapshot)]:
+        raise RefusedError(
+            f"the snapshot {named(snapshot.name)} is the only whole copy of what is mounted from it: {some(indices)}",
+            remedy="keep the snapshot; or first delete these indices, and lose their documents",
+        )
+
+
+async def _repository(cluster: Cluster, engine: Engine, *, writes: bool = False) -> str:
+    """Return the repository of the cluster. Raises NoRepositoryError, with `writes` also for a read-only one."""
     if kind_of(cluster.driver).owned:
         return REPOSITORY
-    names = await engine.repositories()
-    for name in (cluster.snapshots.bucket, REPOSITORY, names[0] if len(names) == 1 else ""):
-        if name in names:
-            return name
-    has = f"several repositories for snapshots: {some(names)}" if names else "no repository for snapshots"
-    other = ", or name one as `bucket` in the snapshot settings of the CSS API" if names else ""
+    found = await engine.repositories()
+    own = own_repository(found, cluster.snapshots.bucket)
+    if own is not None and not (writes and own.read_only):
+        return own.name
+    if own is not None:
+        has = f"the repository {named(own.name)}, but it is read-only"
+    elif found:
+        has = f"several repositories for snapshots: {some([one.name for one in found])}"
+    else:
+        has = "no repository for snapshots"
+    other = ", or name one as `bucket` in the snapshot settings of the CSS API" if len(found) > 1 else ""
     raise NoRepositoryError(
         f"cluster {cluster.name} has {has}",
-        remedy=f"register one with `{request('PUT _snapshot/{}', REPOSITORY)}`{other}",
+        remedy=f"register a writable one with the name {REPOSITORY} (`shardlift docs snapshots`){other}",
     )
 
 

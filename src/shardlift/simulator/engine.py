@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Collection, Iterator, Mapping
 from contextlib import asynccontextmanager
 from functools import lru_cache
 
@@ -23,12 +23,14 @@ from shardlift.model import (
     Observation,
     Readiness,
     Recovery,
+    RepositorySeen,
     RetainedCopy,
     ShardCopy,
     SnapshotSeen,
     Version,
     VotingSeen,
 )
+from shardlift.model.backups import Mount, mounts
 from shardlift.simulator import membership, movement, snapshots
 from shardlift.simulator.deciders import may_remain, verdicts
 from shardlift.simulator.indices import SimIndices
@@ -59,7 +61,7 @@ class SimEngine(Engine):
     async def observe(self, *, readiness: bool = False, backups: bool = False) -> Observation:
         del backups  # they cost nothing here
         async with self._call("observe") as world:
-            return Observation(
+            seen = Observation(
                 at=world.clock.now(),
                 health=_health(world, timed_out=False),
                 nodes=_members(world),
@@ -69,13 +71,13 @@ class SimEngine(Engine):
                 settings=ClusterSettings(dict(world.persistent), dict(world.transient), _defaults(world)),
                 voting=_voting(world),
                 running_snapshots=int(bool(world.snapshotting)),
-                snapshotted=snapshots.backed_up(world),
+                snapshotted=None,
                 running_work=(),
                 dangling=(),
-                backups=snapshots.backups(world),
                 jobs=frozenset(world.jobs - world.upgrade_modes),
                 readiness=_READY if readiness else None,
             )
+            return snapshots.observed(world, seen)
 
     async def nodes(self) -> tuple[NodeSeen, ...]:
         async with self._call("nodes") as world:
@@ -228,14 +230,18 @@ class SimEngine(Engine):
         async with self._call("add_repository", name, effect=True):
             return
 
-    async def repositories(self) -> tuple[str, ...]:
+    async def repositories(self) -> tuple[RepositorySeen, ...]:
         async with self._call("repositories"):
-            return ("simulated",)  # each name means this one
+            return (snapshots.REPOSITORY,)  # each name means this one
 
-    async def snapshots(self, repository: str) -> tuple[SnapshotSeen, ...]:
+    async def snapshots(self, repository: str, detailed: Collection[str] | None = None) -> tuple[SnapshotSeen, ...]:
         del repository
         async with self._call("snapshots") as world:
-            return tuple(world.snapshots.values())
+            return snapshots.listed(world, detailed)
+
+    async def mounts(self) -> tuple[Mount, ...]:
+        async with self._call("mounts") as world:
+            return mounts({name: index.settings for name, index in world.indices.items()})
 
     async def take_snapshot(self, repository: str, name: str, indices: str) -> None:
         async with self._call("take_snapshot", f"{repository}/{name}", effect=True) as world:

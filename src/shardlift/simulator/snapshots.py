@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 
 from shardlift.errors import EngineError
-from shardlift.model import BackupSeen, SnapshotSeen, SnapshotState
+from shardlift.model import Observation, RepositorySeen, SnapshotSeen, SnapshotState
+from shardlift.model.backups import with_backups
 from shardlift.simulator import movement
 from shardlift.simulator.parts import MIB, SimIndex
 from shardlift.simulator.state import ClusterState
 
+REPOSITORY = RepositorySeen("simulated")
 _BYTES_PER_S = 40 * MIB  # of each data node, the engines' default
 _LEAST_S = 1.0
 _NOT_FOUND = 404
@@ -42,27 +44,24 @@ def begin(cluster: ClusterState, name: str, indices: str) -> None:
 
 
 def delete(cluster: ClusterState, name: str) -> None:
-    """Delete a snapshot, also while it runs."""
+    """Delete a snapshot, also while it runs. As in Elasticsearch, also if an index is mounted from it."""
     gone = cluster.snapshots.pop(name, None)
     if gone is not None and gone.state is SnapshotState.RUNNING:
         cluster.snapshotting = frozenset()
         movement.reroute(cluster)
 
 
-def backed_up(cluster: ClusterState) -> frozenset[str]:
-    """Return the indices that a successful snapshot contains."""
-    return frozenset(name for name in _snapshotted(cluster) if name in cluster.indices)
+def observed(cluster: ClusterState, seen: Observation) -> Observation:
+    """Return the observation with the backup of each index."""
+    return with_backups(seen, (REPOSITORY,), {REPOSITORY.name: cluster.snapshots.values()}, {})
 
 
-def backups(cluster: ClusterState) -> dict[str, BackupSeen]:
-    """Return the newest finished snapshot of each index."""
-    return {
-        index: BackupSeen(one.name, one.ended_at, one.failed_shards)
-        for one in cluster.snapshots.values()
-        if one.state in {SnapshotState.SUCCESS, SnapshotState.PARTIAL}
-        for index in one.indices
-        if index in cluster.indices
-    }
+def listed(cluster: ClusterState, detailed: Collection[str] | None) -> tuple[SnapshotSeen, ...]:
+    """Return the snapshots. As in the engines, they have times and shards only on request."""
+    return tuple(
+        one if detailed is None or name in detailed else SnapshotSeen(name, one.state, one.indices, None, None, 0, 0)
+        for name, one in cluster.snapshots.items()
+    )
 
 
 def _snapshotted(cluster: ClusterState) -> set[str]:

@@ -144,8 +144,9 @@ class World(ClusterState):
         self._check_balance(spec.name, spec.replicas, spec.settings.get("index.auto_expand_replicas", "false"))
         eldest = min((node for node in self.nodes.values() if node.up), key=lambda node: node.release)
         engine, oldest = eldest.engine, eldest.version
+        settings = {"index.creation_date": str(self.wall_ms(self.now_s)), **spec.settings}
         self.indices[spec.name] = SimIndex(
-            spec.name, spec.primaries, spec.replicas, spec.copy_bytes, engine, oldest, dict(spec.settings)
+            spec.name, spec.primaries, spec.replicas, spec.copy_bytes, engine, oldest, settings
         )
         for shard in range(spec.primaries):
             self.shards[spec.name, shard] = Shard()

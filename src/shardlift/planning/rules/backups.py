@@ -2,51 +2,93 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from datetime import timedelta
 
-from shardlift.model import Finding
+from shardlift.model import ADOPTED, SSH, EngineKind, Finding, Observation, Version
+from shardlift.model.backups import own_repository
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
-from shardlift.printed import command
+from shardlift.printed import command, named, request
 from shardlift.readable import some
 
 _BACKUP_AGE_MAX = timedelta(days=2)
+_CLOSED_SHARDS = Version(7, 2, 0)  # before, a snapshot with a closed index fails
 
 
 def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
     """With `--backup-check`: every index is in a successful snapshot, including closed and system indices.
 
-    The rule reads the ten newest snapshots of each repository. It warns if the newest snapshot of an index is older
-    than two days or lacks shards.
+    A snapshot does not count if it was taken before the index was created or restored, or if its repository is
+    read-only. The rule warns if the newest snapshot of an index is older than two days or lacks shards. It also warns
+    of each repository that is broken or slow, and counts the others.
     """
     if not rule_input.backup_check:
         return
-    name = rule_input.cluster.name if rule_input.cluster.id else None  # the engine's own name is none of ours
-    take = f"run `{command('shardlift snapshot create {}', name)}`" if name else "take a snapshot with your own tool"
-    held, backups = rule_input.seen.snapshotted, rule_input.seen.backups
-    missing = sorted(index.name for index in rule_input.seen.indices if held is None or index.name not in held)
-    if missing:
-        partial = backups.get(missing[0])
-        found = (
-            f"{len(held or ())} indices are in one"
-            if partial is None
-            else f"{partial.snapshot} has only a part of {missing[0]}"
+    seen = rule_input.seen
+    if seen.snapshotted is None:
+        yield blocks(
+            reason="nobody knows whether the indices are in a snapshot",
+            evidence="GET _snapshot/_all did not answer",
+            remedy="once GET _snapshot/_all answers this login, try again; or send indices_backup_check false",
         )
+        return
+    missing = sorted(index.name for index in seen.indices if index.name not in seen.snapshotted)
+    if missing:
         yield blocks(
             some(missing),
             reason=f"{len(missing)} indices are in no successful snapshot",
-            evidence="GET _snapshot/<repository>/_all did not answer" if held is None else found,
-            remedy=f"{take}, or send indices_backup_check false",
+            evidence=_why_missing(seen, missing),
+            remedy=f"{_take(rule_input)}, or send indices_backup_check false",
         )
     stale = {
-        name: f"{name}: {one.snapshot}, ended {one.ended_at:%Y-%m-%d %H:%M} UTC, {one.failed_shards} shards failed"
-        for name, one in sorted(backups.items())
-        if one.ended_at is not None and (rule_input.seen.at - one.ended_at > _BACKUP_AGE_MAX or one.failed_shards)
+        name: f"{name}: {one.snapshot} ended {one.ended_at:%Y-%m-%d %H:%M} UTC"
+        + (f", and the newer {one.partial} lacks shards" if one.partial else "")
+        for name, one in sorted(seen.backups.items())
+        if one.ended_at is not None and (seen.at - one.ended_at > _BACKUP_AGE_MAX or one.partial)
     }
     if stale:
         yield warns(
             some(list(stale)),
             reason=f"the newest snapshot of {len(stale)} indices is old or lacks shards",
             evidence=some(list(stale.values())),
-            remedy=take,
+            remedy=_take(rule_input),
         )
+    for one in seen.repositories:
+        if one.problem:
+            yield warns(
+                reason=f"the repository {named(one.name)} is broken or slow, and what it cannot show does not count",
+                evidence=one.problem,
+                remedy="repair its storage; if the engine has disabled it, register it anew",
+            )
+
+
+def _why_missing(seen: Observation, missing: list[str]) -> str:
+    said = [f"{len(seen.snapshotted or ())} indices are in one"]
+    if uncounted := list(dict.fromkeys(seen.uncounted[name] for name in missing if name in seen.uncounted)):
+        said.append(some(uncounted))
+    if read_only := [one.name for one in seen.repositories if one.read_only]:
+        said.append(f"read-only repositories do not count: {some(read_only)}")
+    return "; ".join(said)
+
+
+def _take(rule_input: RuleInput) -> str:
+    """Return how to take a snapshot of all indices, into a repository that works."""
+    cluster, seen = rule_input.cluster, rule_input.seen
+    working = [one for one in seen.repositories if not (one.read_only or one.problem)]
+    # Without an id, the name is the engine's own, and none of ours.
+    if cluster.id and (
+        cluster.driver not in {ADOPTED, SSH} or own_repository(seen.repositories, cluster.snapshots.bucket) in working
+    ):
+        return f"run `{command('shardlift snapshot create {}', cluster.name)}`"
+    if not working:
+        return "register a repository that works (`shardlift docs snapshots`), and take a snapshot"
+    used = Counter(one.repository for one in seen.backups.values())
+    old = any(node.engine is EngineKind.ELASTICSEARCH and node.version < _CLOSED_SHARDS for node in seen.nodes)
+    take = request(
+        "PUT _snapshot/{}/{}?wait_for_completion=true",
+        max(working, key=lambda one: used[one.name]).name,
+        f"snapshot-{seen.at:%Y%m%d-%H%M%S}",
+        body={"indices": "*", "expand_wildcards": "open" if old else "all"},
+    )
+    return f"take one with `{take}`"

@@ -11,7 +11,7 @@ from typing import Annotated
 from fastapi import APIRouter, Path, Response
 from pydantic import AliasChoices, BaseModel, BeforeValidator, Field
 
-from shardlift.errors import EngineError, NotFoundError
+from shardlift.errors import EngineError, NotFoundError, RefusedError
 from shardlift.model import Cluster, EngineKind, Snapshot, SnapshotSettings, SnapshotState
 from shardlift.server.auth.callers import CssCluster, Located
 from shardlift.server.bodies import css_parsed
@@ -27,7 +27,6 @@ from shardlift.server.errors import (
     ApiError,
     css_error,
 )
-from shardlift.service.snapshots import NoRepositoryError
 
 router = APIRouter(prefix="/v1.0/{project_id}/clusters/{cluster_id}", tags=["CSS"])
 
@@ -276,7 +275,7 @@ def _css_errors() -> Iterator[None]:
     """Translate errors for which CSS has its own codes in snapshot calls."""
     try:
         yield
-    except NoRepositoryError as error:
+    except RefusedError as error:
         raise ApiError(UNSUPPORTED, css_error(error).detail) from None
     except EngineError as error:
         raise ApiError(NOT_RETRYABLE, css_error(error).detail) from None

@@ -1,0 +1,128 @@
+"""Which snapshot is the backup of an index, and which one an index lives on. Real and simulated clusters share this."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+
+from shardlift.model.observation import BackupSeen, IndexSeen, Observation
+from shardlift.model.snapshot import RepositorySeen, SnapshotSeen, SnapshotState
+
+REPOSITORY = "shardlift"
+"""The repository of a cluster that Shardlift has created."""
+
+# The engines read the times of a snapshot from a clock that ticks every 200 ms, and later on a busy master.
+_LAG = timedelta(seconds=1)
+_NEVER = datetime.min.replace(tzinfo=UTC)
+# The settings of a mounted index with the name and the id of its snapshot: in Elasticsearch, and in OpenSearch.
+_MOUNTED = (
+    ("index.store.snapshot.snapshot_name", "index.store.snapshot.snapshot_uuid"),
+    ("index.searchable_snapshot.snapshot_id.name", "index.searchable_snapshot.snapshot_id.uuid"),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Restore:
+    """How an index came from a snapshot. `index`: its name in there."""
+
+    at: datetime
+    repository: str
+    snapshot: str
+    index: str
+
+
+@dataclass(frozen=True, slots=True)
+class Mount:
+    """An index that reads its documents from a snapshot. `uuid`: of the snapshot."""
+
+    index: str
+    snapshot: str
+    uuid: str
+
+    def needs(self, snapshot: SnapshotSeen) -> bool:
+        """Return whether this is its snapshot. The id decides, because a repository can have several names."""
+        return self.uuid == snapshot.uuid if self.uuid and snapshot.uuid else self.snapshot == snapshot.name
+
+
+def mounts(settings: Mapping[str, Mapping[str, str]]) -> tuple[Mount, ...]:
+    """Return the mounted indices. `settings`: flat, by index."""
+    return tuple(
+        Mount(index, own.get(name, ""), own.get(uuid, ""))
+        for index, own in sorted(settings.items())
+        for name, uuid in _MOUNTED
+        if name in own or uuid in own
+    )
+
+
+def own_repository(repositories: Sequence[RepositorySeen], bucket: str) -> RepositorySeen | None:
+    """Return the repository that Shardlift uses on an adopted cluster, None if it would have to guess.
+
+    That is the one with the name of the bucket, else `shardlift`, else the only writable one, else the only one.
+    """
+    by_name = {one.name: one for one in repositories}
+    left = [one for one in repositories if not one.read_only] or repositories
+    return by_name.get(bucket) or by_name.get(REPOSITORY) or (left[0] if len(left) == 1 else None)
+
+
+def with_backups(
+    seen: Observation,
+    repositories: Sequence[RepositorySeen],
+    snapshots: Mapping[str, Iterable[SnapshotSeen]],
+    restores: Mapping[str, Restore],
+) -> Observation:
+    """Return the observation with the backup of each index. `snapshots`: by repository. `restores`: by index."""
+    left = {index.name: index for index in seen.indices}
+    backups: dict[str, BackupSeen] = {}
+    uncounted: dict[str, str] = {}
+    partial: dict[str, str] = {}
+    found = [(repository, one) for repository, listed in snapshots.items() for one in listed]
+    for repository, one in sorted(found, key=lambda pair: _order(pair[1]), reverse=True):
+        for name in left.keys() & one.indices:
+            doubt = _doubt(repository, one, left[name], restores.get(name))
+            if doubt is None and one.state is SnapshotState.SUCCESS:
+                backups[name] = BackupSeen(one.name, one.ended_at, repository, partial.get(name, ""))
+                del left[name]
+                continue
+            if doubt is None and one.state is SnapshotState.PARTIAL:
+                partial.setdefault(name, one.name)
+            uncounted.setdefault(name, f"{one.name} {doubt or f'is {one.state}'}")
+    return replace(
+        seen,
+        snapshotted=frozenset(backups),
+        backups=backups,
+        uncounted={name: why for name, why in uncounted.items() if name in left},
+        repositories=tuple(repositories),
+    )
+
+
+def _order(snapshot: SnapshotSeen) -> tuple[datetime, datetime]:
+    """A snapshot has the documents of its start."""
+    return snapshot.started_at or _NEVER, snapshot.ended_at or _NEVER
+
+
+def _doubt(repository: str, snapshot: SnapshotSeen, index: IndexSeen, restore: Restore | None) -> str | None:
+    """Return why the snapshot has only the name of this index, None if it has the index.
+
+    No engine says which id an index has in a snapshot, so times must tell.
+    """
+    if snapshot.foreign:
+        return "was taken of another cluster"
+    if snapshot.state is SnapshotState.RUNNING:
+        return "still runs"
+    if snapshot.started_at is None or snapshot.ended_at is None:
+        return "could not be read"
+    created = index.settings.get("index.creation_date", "")
+    if created.isdecimal() and _before(snapshot, int(created) / 1000):
+        return f"was taken before {index.name} was created"
+    # A restored index keeps the date of its origin. A mounted one recovers from its snapshot at each start.
+    if restore is not None and not index.searchable_snapshot:
+        origin = (restore.repository, restore.snapshot, restore.index) == (repository, snapshot.name, index.name)
+        if not origin and _before(snapshot, restore.at.timestamp()):
+            return f"was taken before {index.name} was restored from {restore.snapshot}"
+    return None
+
+
+def _before(snapshot: SnapshotSeen, moment_s: float) -> bool:
+    started, ended = _order(snapshot)
+    return min(started + _LAG, ended).timestamp() < moment_s
