@@ -8,7 +8,6 @@ of copies come from `_cat/shards`; a test with real nodes reads them as Shardlif
 from __future__ import annotations
 
 import json
-from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -16,7 +15,7 @@ import pytest
 from shardlift.engine import calls, parse, snapshots
 from shardlift.engine.calls import Call
 from shardlift.engine.transport import error_reason
-from shardlift.model import BackupSeen, CopyState, EngineKind, Health, ShardCopy, Version, VotingSeen
+from shardlift.model import CopyState, EngineKind, Health, ShardCopy, Version, VotingSeen
 from shardlift.planning.safety import last_copies
 from tests.rest_cluster import filtered
 
@@ -209,57 +208,16 @@ def test_settings_voting_and_snapshots(cluster: str) -> None:
     else:
         assert voting is not None
         assert (len(voting.config_ids), voting.excluded_names) == (1, frozenset())
-    indices = parse.indices(read(cluster, "metadata"))
-    assert snapshots.snapshotted([read(cluster, "snapshots")], indices) == {"books", ".dotted-x"}
-    assert snapshots.snapshotted([], indices) == frozenset()
+    (one,) = snapshots.listed(read(cluster, "snapshots")).values()
+    assert (one.name, one.state, set(one.indices), one.started_at) == ("s1", "SUCCESS", {"books", ".dotted-x"}, None)
     assert parse.running_snapshots(read(cluster, "running_snapshots")) == 0
-    assert (parse.running_snapshots({}), snapshots.snapshotted([{}], indices)) == (0, frozenset())
+    assert (parse.running_snapshots({}), snapshots.listed({})) == (0, {})
 
 
 def test_voting_exclusions_are_named() -> None:
     found = {"last_committed_config": ["a"], "voting_config_exclusions": [{"node_id": "b", "node_name": "n2"}]}
     seen = parse.voting({"metadata": {"cluster_coordination": found}})
     assert seen == VotingSeen(frozenset({"a"}), frozenset({"n2"}))
-
-
-def test_only_successful_snapshots_count() -> None:
-    indices = parse.indices(read("opensearch-2.19.4", "metadata"))
-    listing = {
-        "snapshots": [
-            {"state": "SUCCESS", "indices": ["shut", "books"]},
-            {"state": "PARTIAL", "indices": ["lonely"]},
-            {"state": "IN_PROGRESS", "indices": ["pinned"]},
-        ]
-    }
-    assert snapshots.snapshotted([listing], indices) == {"books", "shut"}, "a closed index can be in a snapshot too"
-
-
-def test_the_newest_snapshot_of_an_index_has_its_end_and_its_failures() -> None:
-    indices = parse.indices(read("opensearch-2.19.4", "metadata"))
-    listing = {
-        "snapshots": [
-            {"snapshot": "b-old", "state": "SUCCESS", "indices": ["books", "lonely", "shut"]},
-            {"snapshot": "a-new", "state": "PARTIAL", "indices": ["books"]},
-            {"snapshot": "c-now", "state": "IN_PROGRESS", "indices": ["books", "pinned"]},
-            {"snapshot": "d-other", "state": "SUCCESS", "indices": ["gone"]},
-        ]
-    }
-    details = snapshots.snapshot_details(
-        {
-            "snapshots": [
-                {"snapshot": "b-old", "end_time_in_millis": 1000, "shards": {"failed": 0}},
-                {"snapshot": "a-new", "end_time_in_millis": 2000, "shards": {"failed": 3}},
-            ]
-        }
-    )
-    new = BackupSeen("a-new", datetime.fromtimestamp(2, UTC), 3)
-    old = BackupSeen("b-old", datetime.fromtimestamp(1, UTC), 0)
-    assert snapshots.backups(listing, details, indices) == {"books": new, "lonely": old, "shut": old}
-    assert snapshots.backups(listing, {}, indices)["books"] == BackupSeen("a-new", None, None)
-    assert snapshots.newest_listed(listing, indices, 1) == ("a-new",)
-    assert snapshots.newest_listed(listing, indices, 9) == ("b-old", "a-new")
-    assert (snapshots.newer(old, new), snapshots.newer(new, old), snapshots.newer(None, old)) == (new, new, old)
-    assert snapshots.newer(new, BackupSeen("x", None, None)) == new
 
 
 def test_settings_have_only_the_defaults_that_we_need() -> None:

@@ -73,6 +73,7 @@ async def test_new_indices_have_the_documents_the_names_and_the_shape_of_the_old
     new = lab.world.indices["rebuilt-8-index-0"]
     assert new.aliases == {"books": {"is_write_index": True}, "index-0": {}}
     assert new.mappings["properties"] == {"title": {"type": "keyword"}}
+    assert new.settings.pop("index.creation_date")
     assert new.settings == {"index.refresh_interval": "30s"}, "no write block is left"
     assert (new.primaries, new.replicas, new.created_on) == (2, 1, ES_8.version)
     assert (await plan(lab)).rebuilds == ()
