@@ -49,7 +49,14 @@ class RemoteHosts(Units, Machines):
         """Ask a spare host. Raises DriverError if the node cannot move there."""
         model = await self._model(node)
         unit, release = self.unit(model), self.release(node)
-        if (await self.agent(model).installed(unit)).kind == "archive":
+        installed = await self.agent(model).installed(unit)
+        if installed.package != release.engine:
+            raise DriverError(
+                f"the engine of {node.name} comes from the package {installed.package}, and Shardlift brings only the "
+                f"package {release.engine} to another host",
+                remedy="prepare the host yourself, and use --by-hand",
+            )
+        if installed.kind == "archive":
             raise DriverError(
                 f"the engine of {node.name} comes from an archive, and Shardlift brings only packages to another host",
                 remedy="prepare the host yourself, and use --by-hand",

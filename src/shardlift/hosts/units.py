@@ -74,6 +74,8 @@ class Units(AgentDriver, Revertible):
             report = replace(seen, sendable=self._images.extras.all(str(self.release(node).engine)))
             if rehearse is None or report.installed.version == str(rehearse.version):
                 return report
+            if report.installed.package != rehearse.engine:  # it would fetch the wrong package; the check blocks
+                return report
             async with turns[node.address]:
                 with doing(node.name, f"rehearses the start with {rehearse.reference}") as activity:
                     rehearsal = await self._rehearse(node, report, rehearse)
@@ -248,7 +250,11 @@ class Units(AgentDriver, Revertible):
         installed = await self.agent(node).installed(self.unit(node))
         if installed.state != "installed":
             return None
-        reference = f"{installed.package}:{installed.version}"
+        reference, release = f"{installed.package}:{installed.version}", self.release(node)
+        if (
+            installed.package != release.engine
+        ):  # such as wazuh-indexer, which counts its own versions and never changes
+            return node.image_id
         try:
             return self._catalogue.find(reference).id
         except NotFoundError:  # the catalogue need not know what a host has

@@ -41,6 +41,8 @@ describe_folders() { # set load, user, group, home, product, prefix and conf of 
     for product in opensearch elasticsearch none; do # after a power cut, the programs of an archive can be half exchanged
         test ! -e "$home/bin/$product" && test ! -e "$home/$PREVIOUS/bin/$product" || break
     done
+    test "$home" != /usr/share/graylog-datanode || # its unit leaves the engine to a program of Graylog
+        fail "$unit is a Data Node of Graylog, which installs and starts its engine itself" "use --by-hand or --host-command"
     test $product != none ||
         fail "the unit $unit does not say where its engine is" "let ExecStart= name the engine's program in HOME/bin"
     user=${user:-$(test "$load" = masked && echo $product || echo root)} group=${group:-$(id -gn -- "$user")} ||

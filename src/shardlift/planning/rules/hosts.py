@@ -183,7 +183,8 @@ def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
     for name, host in rule_input.hosts.items():
         if name in nodes:
             yield from _package_obtainable(name, host, rule_input.image)
-            yield from _plugins_obtainable(name, host, rule_input.image)
+            if host.installed.package == rule_input.image.engine:
+                yield from _plugins_obtainable(name, host, rule_input.image)
             yield from host_quiet(name, host, rule_input)
 
 
@@ -235,11 +236,15 @@ def _package_obtainable(name: str, host: HostReport, image: Image) -> Iterator[F
     if kind == "archive":
         return  # Shardlift sends it
     if host.installed.package != image.engine:
+        # Only the vendor's other packages, such as elasticsearch-oss, have the same folders, user and unit.
+        same = host.installed.package.startswith(f"{image.engine}-") and host.home == f"/usr/share/{image.engine}"
         yield blocks(
             name,
             reason=f"no package of {image.reference} can replace the installed one",
             evidence=f"the engine comes from the package {host.installed.package}",
-            remedy=f"install the package {image.engine} in the present version first; or upgrade with --by-hand",
+            remedy=f"install the package {image.engine} in the present version first; or upgrade with --by-hand"
+            if same
+            else "upgrade with --by-hand or --host-command, and take the packages of its maker",
         )
         return
     if version not in offered:

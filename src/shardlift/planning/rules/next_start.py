@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from shardlift.model import Finding, HostReport, TaskKind
+from shardlift.model import EngineKind, Finding, HostReport, TaskKind
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.readable import some
 
@@ -49,7 +49,7 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
 def _password_found(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
     """Yield why the unit would not find the password. The vendors' units open its file even if nothing needs it."""
     source, needed = host.password, host.keystore == "password"
-    variable = f"{'OPENSEARCH' if host.installed.package == 'opensearch' else 'ES'}_KEYSTORE_PASSPHRASE_FILE"
+    variable = f"{'OPENSEARCH' if rule_input.image.engine is EngineKind.OPENSEARCH else 'ES'}_KEYSTORE_PASSPHRASE_FILE"
     in_unit = f"name a file with the password in the unit: `systemctl edit`, then [Service] Environment={variable}=FILE"
     forgotten = rule_input.reboots and source.named_by == "manager"
     certain = source.certain and not host.scripted
