@@ -16,6 +16,7 @@ from http.server import ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from opentelemetry.proto.trace.v1.trace_pb2 import Status
@@ -26,8 +27,9 @@ from shardlift.errors import UsageError
 from shardlift.model import TaskStatus, Wait, WaitKind
 from shardlift.server.apprise_channel import open_receivers, send
 from shardlift.server.metrics import metrics_text
-from shardlift.server.notices import Notices, events_of
+from shardlift.server.notices import Notices, events_of, post_signed
 from shardlift.server.traces import send_trace
+from shardlift.settings import Settings
 from shardlift.store.notices import NoticeRow, NoticeStore
 from shardlift.store.tables import cluster
 from tests.api_client import HandClock, open_api
@@ -90,6 +92,28 @@ async def test_a_message_arrives_once_also_after_a_restart(fast_home: Path, rece
     found = json.loads(body)
     assert (found["cluster"], found["task_id"], found["nodes_total"]) == (world.cluster.name, task.id, 3)
     assert found["text"] == f"{world.cluster.name} waits for you: an operator to resume it."
+
+
+@pytest.mark.parametrize(
+    ("saved", "key"),
+    [
+        ("secret\r\n".encode("utf-16"), b"secret"),  # `echo secret > file` in Windows PowerShell
+        ("\ufeffsecret\n".encode("utf-16-be"), b"secret"),
+        ("secret\r\n".encode("utf-8-sig"), b"secret"),
+        (b"two\nlines\n", b"two\nlines"),
+        (b"\x80\x01any bytes\n", b"\x80\x01any bytes"),
+        (b"\xff\xfe\x01\x00\x02\x00", b"\xff\xfe\x01\x00\x02\x00"),
+    ],
+)
+async def test_the_signing_secret_is_the_same_in_every_encoding(
+    fast_home: Path, receiver: str, saved: bytes, key: bytes
+) -> None:
+    (fast_home / "secret").write_bytes(saved)
+    settings = Settings(home=fast_home, notify_secret_file=str(fast_home / "secret"))
+    with pytest.raises(httpx.HTTPError):  # the receiver refuses the first one
+        await post_signed(settings, receiver, b"{}", "application/json")
+    await post_signed(settings, receiver, b"{}", "application/json")
+    assert Receiver.got[-1][1] == f"sha256={hmac.new(key, b'{}', hashlib.sha256).hexdigest()}"
 
 
 async def test_a_new_message_ends_the_storage_of_old_ones(fast_home: Path, receiver: str) -> None:

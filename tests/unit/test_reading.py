@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import (
     pkcs12,
 )
 
-from shardlift.cli.access import access_of
+from shardlift.cli.access import access_of, ssh_login
 from shardlift.engine.access import tls_context
 from shardlift.errors import UsageError
 from shardlift.model import Access
@@ -116,6 +116,26 @@ def test_what_is_no_key_is_never_sent(tmp_path: Path, saved: str) -> None:
     (tmp_path / "key").write_text(saved)
     with pytest.raises(UsageError, match="has no usable secret"):
         _login(api_key_file=str(tmp_path / "key"))
+
+
+def test_deep_json_is_no_key(tmp_path: Path) -> None:
+    (tmp_path / "key").write_text("[" * 100_000)
+    with pytest.raises(UsageError, match="has no usable secret"):
+        _login(api_key_file=str(tmp_path / "key"))
+
+
+@pytest.mark.parametrize("user", ["ops:s3cret", ":s3cret"])
+def test_a_password_behind_the_user_is_refused_and_not_shown(user: str) -> None:
+    with pytest.raises(UsageError, match="--user has a password") as error:
+        _login(user=user)
+    assert "s3cret" not in str(error.value.as_dict())
+
+
+@pytest.mark.parametrize("ssh", ["ops:s3cret@", "ops:s3cret", "ops:s3cret@node-1"])
+def test_a_password_behind_the_user_of_ssh_is_refused_and_not_shown(ssh: str) -> None:
+    with pytest.raises(UsageError, match="--ssh has a password") as error:
+        ssh_login(ssh, None)
+    assert "s3cret" not in str(error.value.as_dict())
 
 
 def test_quotes_around_a_password_are_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

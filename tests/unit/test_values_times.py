@@ -9,6 +9,7 @@ import pytest
 
 from shardlift.model.policy import Window, here_words
 from shardlift.model.values import WrongValueError
+from shardlift.model.values.times import DAYS
 
 DAILY = "daily 22:00-04:00 UTC"
 
@@ -37,6 +38,11 @@ DAILY = "daily 22:00-04:00 UTC"
         ("monday-friday 22-4", "mon,tue,wed,thu,fri 22:00-04:00 UTC"),
         ("weekdays 22-4", "mon,tue,wed,thu,fri 22:00-04:00 UTC"),
         ("mon to thurs 22-4", "mon,tue,wed,thu 22:00-04:00 UTC"),
+        ("fri-sat-sun 22-4", "fri,sat,sun 22:00-04:00 UTC"),
+        (
+            f"every {', '.join(DAYS)} from 10:00 pm until 04:00 am (America/North_Dakota/New_Salem)",
+            "daily 22:00-04:00 America/North_Dakota/New_Salem",
+        ),
         ("fri-mon 22-4", "mon,fri,sat,sun 22:00-04:00 UTC"),
         ("Fri, Sat 22-4", "fri,sat 22:00-04:00 UTC"),
         ("sat and sun 00:00-24:00", "sat,sun 00:00-24:00 UTC"),
@@ -69,6 +75,9 @@ def test_a_window_that_can_mean_only_one_thing_is_read(typed: str, read: str) ->
         ("25:00-26:00", "25:00 is not a time of the day"),
         ("22:60-23:00", "22:60 is not a time of the day"),
         ("13pm-4am", "13:00pm is not a time of the day"),
+        ("Mon-Wed-Fri 22:00-04:00", "'mon-wed-fri' can be a list of days or a range; write mon,wed,fri or mon-fri"),
+        ("22:00-04:00 mon - wed - fri", "write mon,wed,fri or mon-fri"),
+        pytest.param(f"a{' ' * 300}b", "has 302 characters, and such a value has at most 256", id="long"),
         ("fryday 22-4", "'fryday' is not a day"),
         ("22-4 local", "'local' is no time zone"),
         ("22-4 CEST", "'CEST' is no time zone"),

@@ -54,6 +54,7 @@ def access_of(
                 field="URL",
                 remedy="give the user with --user; Shardlift asks for the password",
             )
+    _refuse_password(user, "--user", "Shardlift asks for the password, or reads it from --password-file")
     logins = {"--user": user, "--api-key-file": api_key_file, "--token-file": token_file}
     given = [name for name, value in logins.items() if value is not None]
     if len(given) > 1:
@@ -79,6 +80,7 @@ def ssh_login(ssh: str | None, sudo_password_file: str | None) -> Document | Non
                 remedy="add --ssh USER@",
             )
         return None
+    _refuse_password(ssh.partition("@")[0], "--ssh", "Shardlift logs in with your SSH keys")
     if not ssh.endswith("@"):
         raise UsageError(
             f"--ssh {ssh} is not a user with an @ behind it",
@@ -88,6 +90,16 @@ def ssh_login(ssh: str | None, sudo_password_file: str | None) -> Document | Non
         )
     password = _secret(sudo_password_file, "--sudo-password-file", "SHARDLIFT_SUDO_PASSWORD")
     return {"user": ssh[:-1] or None, "sudo_password": password}
+
+
+def _refuse_password(user: str | None, option: str, instead: str) -> None:
+    """Raise UsageError for `USER:PASSWORD`, as curl takes it. No user's name has a colon."""
+    if user is not None and ":" in user:
+        raise UsageError(
+            f"{option} has a password, and everyone on this machine can read the arguments of a command",
+            field=option,
+            remedy=f"give only the user; {instead}",
+        )
 
 
 def _authorization(

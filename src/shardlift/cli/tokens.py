@@ -45,6 +45,8 @@ def _answer(content: bytes) -> dict[str, Any] | None:
         found = json.loads(text_of(content))
     except ValueError:
         return None
+    except RecursionError:  # JSON, but no answer of an engine
+        return {}
     return found if isinstance(found, dict) else None
 
 

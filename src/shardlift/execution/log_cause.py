@@ -15,7 +15,7 @@ _CAUSES = (
     ),  # Java goes on with errors that say nothing
     re.compile(r"^\s*Caused by: (.+)"),
     re.compile(r"^(?:[\w.$]+Exception: )*([\w.$]+(?:Exception|Error): .+)"),
-    re.compile(r"(.*(?:ERROR|[Ee]rror|fatal).*)"),
+    re.compile(r"^(.*(?:ERROR|[Ee]rror|fatal).*)"),
 )
 
 

@@ -297,5 +297,5 @@ def _installed(answer: Answer) -> Installed:
 
 def _seconds(text: str) -> float | None:
     """Return a time span of systemd, such as `1min 15s`, in seconds. None for `infinity`."""
-    parts = re.findall(r"([\d.]+)([a-z]+)", text)
+    parts = re.findall(r"(?<![\d.])([\d.]+)([a-z]+)", text)
     return sum(float(count) * _SECONDS.get(unit, 86_400 * 30) for count, unit in parts) if parts else None

@@ -17,7 +17,7 @@ from shardlift.releases.removed_java_options import refuses
 
 OPTIONS, LOGGING = "jvm.options", "log4j2.properties"
 _LINE_END = re.compile("\r\n|\r|\n")  # as Java reads lines
-_FOR_JAVA = re.compile(r"(\d+)(-)?(\d+)?:(?=-)")
+_FOR_JAVA = re.compile(r"(\d{1,9})(-)?(\d{1,9})?:(?=-)")
 _HEAP = re.compile(r"-X?m[sx]\d|-XX:(?:(?:Initial|Min|Max)(?:HeapSize|RAMPercentage|RAMFraction)|MaxRAM)=")
 _FRACTION = re.compile(r"(-XX:(?:Initial|Min|Max)RAM)Fraction=([1-9]\d*)")
 _COLLECTOR = re.compile(r"-XX:[+-]Use(?:Serial|Parallel|ConcMarkSweep|G1|Z|Shenandoah|Epsilon)GC\b")

@@ -20,7 +20,7 @@ from shardlift.errors import DriverError, UsageError
 from shardlift.home import open_folder
 from shardlift.model import EngineKind, Version
 
-_CORE_JAR = re.compile(r"(?:^|/)lib/(opensearch|elasticsearch)-core-(\d+\.\d+\.\d+)[^/]*\.jar$")
+_CORE_JAR = re.compile(r"(?:^|/)lib/(opensearch|elasticsearch)-core-(\d+\.\d+\.\d{1,9})[^/]*\.jar$")
 _PLUGIN = re.compile(r"(?:[^/]+/)?plugin-descriptor\.properties")
 _PLUGIN_MAX_BYTES = 64 * 1024
 # Far more than any release of an engine has.

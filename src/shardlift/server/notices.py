@@ -200,13 +200,13 @@ async def post_signed(settings: Settings, url: str, body: bytes, kind: str) -> N
 
 
 def _signing_secret(file: str) -> bytes:
-    """Return the secret. It may be any bytes, so only a text that begins with a byte order mark is one for sure."""
-    content = content_of(file, "SHARDLIFT_NOTIFY_SECRET_FILE").strip()
+    """Return the secret. Text counts as UTF-8, however it was saved. Other bytes count as they are."""
+    content = content_of(file, "SHARDLIFT_NOTIFY_SECRET_FILE")
     try:
         text = text_of(content)
     except ValueError:
-        return content
-    return text.strip().encode() if text.isprintable() else content
+        return content.strip()
+    return (text.encode() if "".join(text.split()).isprintable() else content).strip()
 
 
 def _mail(settings: Settings, content: Mapping[str, Any]) -> None:

@@ -17,7 +17,8 @@ from shardlift.model import Cluster
 
 LOG_LINES = 200
 _OLD_MAX = 2
-_ENTRY, _START = re.compile(r"\[\d{4}-[^]]+\]\[[A-Z]+ *\]"), re.compile(r" version\[\d[^]]*\], pid\[")
+_ENTRY = re.compile(r"\[\d{4}-[^]]+\]\[[A-Z]+ *\]")
+_START = re.compile(r" version\[\d[^]]{0,64}\], pid\[")
 _NO_RIGHT = {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN}
 
 

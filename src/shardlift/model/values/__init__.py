@@ -1,6 +1,7 @@
 """Reads the values that people type. Command line, API, settings and page use the same parser for each kind.
 
 A parser accepts every spelling that can mean only one thing. It returns the value in one form, and reads that form too.
+It needs no more steps than the length of the text explains: any key can send 1 MiB.
 """
 
 from __future__ import annotations
@@ -8,6 +9,8 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Self
 
+_SHORT_MAX = 256  # a window with all days in words and the longest zone has half of that
+_SHOWN = 20
 _SPACES = " \t\r\n\u00a0\u200b\ufeff"
 _QUOTES = "\"'`\u201c\u201d\u201e\u2018\u2019\u201a\u00ab\u00bb"
 
@@ -24,6 +27,17 @@ class WrongValueError(ValueError):
 def tidy(value: object) -> str:
     """Return the text without the spaces and quotes around it. People copy them from documents and shells."""
     return str(value).strip(_SPACES + _QUOTES)
+
+
+def short(value: object) -> str:
+    """Return a value that is never long, such as a number or a window, as `tidy` does. Raises WrongValueError."""
+    text = tidy(value)
+    if len(text) > _SHORT_MAX:
+        raise WrongValueError(
+            f"{text[:_SHOWN] + '...'!r} has {len(text)} characters, and such a value has at most {_SHORT_MAX}",
+            "give only the value",
+        )
+    return text
 
 
 def spelled(word: object) -> str:

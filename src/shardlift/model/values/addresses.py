@@ -5,13 +5,13 @@ from __future__ import annotations
 import re
 from urllib.parse import urlsplit
 
-from shardlift.model.values import WrongValueError, listed, tidy
+from shardlift.model.values import WrongValueError, listed, short, tidy
 
 _PREFIX = re.compile(r"(sha-?(?:1|256))?\s*(fingerprint)?\s*[=:]?\s*", re.IGNORECASE)
 _SHA256, _SHA1 = 64, 40  # hex digits
 _BETWEEN = re.compile(r"[\s;]+")
 # What people copy from a manual. Other paths may belong to a proxy.
-_CALL = re.compile(r"/+_(?:cat|cluster|nodes|search|security|snapshot|plugins|all|license|xpack|template|ilm)\b")
+_CALL = re.compile(r"/_(?:cat|cluster|nodes|search|security|snapshot|plugins|all|license|xpack|template|ilm)\b")
 _HOST = re.compile(r"[\w.:%-]+")
 
 
@@ -54,7 +54,7 @@ def fingerprint(text: str) -> str:
 
     Raises WrongValueError.
     """
-    digits = re.sub(r"[\s:-]", "", tidy(_PREFIX.sub("", tidy(text), count=1))).lower()
+    digits = re.sub(r"[\s:-]", "", tidy(_PREFIX.sub("", short(text), count=1))).lower()
     if re.fullmatch(f"[0-9a-f]{{{_SHA256}}}", digits):
         return digits
     problem = (

@@ -6,11 +6,11 @@ import math
 import re
 from collections.abc import Mapping
 
-from shardlift.model.values import WrongValueError, tidy
+from shardlift.model.values import WrongValueError, short, tidy
 
 _THOUSANDS = re.compile(r"[+-]?[1-9]\d{0,2}(,\d{3})+")
 _PLAIN = re.compile(r"[-+.,\d]+(e\d+)?")
-_PART = re.compile(r"(\d+(?:[.,]\d+)?)\s*([a-z]+)\s*", re.ASCII)
+_PART = re.compile(r"(?<!\d)(\d+(?:[.,]\d+)?)\s*([a-z]+)\s*", re.ASCII)
 _PARTS = re.compile(f"({_PART.pattern})+", re.ASCII)
 _POWERS = ("", "k", "m", "g", "t", "p")
 _BYTES = {f"{power}{end}": 1024.0**number for number, power in enumerate(_POWERS) for end in ("", "b", "ib")}
@@ -26,7 +26,7 @@ _SECONDS = {
 
 def number(value: object) -> float:
     """Return a number. A comma is a decimal one: `50,5`. Raises WrongValueError, also for `1,000`."""
-    text = tidy(value)
+    text = short(value)
     if _THOUSANDS.fullmatch(text):
         raise WrongValueError(
             f"{text} can mean {text.replace(',', '')} or {text.replace(',', '.', 1)}", "write it without a comma"
@@ -41,8 +41,14 @@ def number(value: object) -> float:
 
 
 def percent(value: object) -> float:
-    """Return a percentage: `85`, `85%`, `85 percent`. Raises WrongValueError."""
-    found = number(re.sub(r"\s*(%|percent)$", "", tidy(value).lower()))
+    """Return a percentage: `85`, `85%`, `85 percent`. Raises WrongValueError, also for `0.85` without a sign."""
+    text = short(value).lower()
+    digits = re.sub(r"(%|percent)$", "", text)
+    found = number(digits)
+    if digits == text and 1 <= found * 100 < 100:  # noqa: PLR2004  (a share, as the engines' settings take it)
+        raise WrongValueError(
+            f"{text} is less than one percent: do you mean {found * 100:g}?", f"write {found * 100:g}, or {text}%"
+        )
     if not 0 <= found <= 100:  # noqa: PLR2004  (that is what a percentage is)
         raise WrongValueError(f"{tidy(value)} is not a percentage", "write a number from 0 to 100, such as 85%")
     return found
@@ -71,7 +77,7 @@ def whole_days(value: object) -> int:
 
 def _sum(value: object, units: Mapping[str, float], unit: str, what: str, examples: str) -> float:
     """Add up the parts of a text such as `1h 30m`."""
-    text = tidy(value).lower()
+    text = short(value).lower()
     if _PLAIN.fullmatch(text):
         return number(text)
     parts = _PART.findall(text)

@@ -8,7 +8,7 @@ from datetime import UTC, timedelta, timezone, tzinfo
 from functools import cache
 from zoneinfo import ZoneInfo, available_timezones
 
-from shardlift.model.values import WrongValueError, tidy
+from shardlift.model.values import WrongValueError, short, tidy
 
 DAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 _SHORTEST = 3
@@ -23,7 +23,7 @@ _GROUPS = {
 }
 _EXAMPLE = '"mon-fri 01:00-05:00 Europe/Berlin"'
 
-_DASH = re.compile(r"\s+(?:to|until|through)\s+|\s*[-\u2010-\u2015\u2212]\s*", re.IGNORECASE)
+_DASH = re.compile(r"(?<!\s)\s+(?:to|until|through)\s+|(?:(?<!\s)\s+)?[-\u2010-\u2015\u2212]\s*", re.IGNORECASE)
 _FILLER = re.compile(r"\b(?:every|each|on|from|and)\b|[\s,;&+]+", re.IGNORECASE)
 _TIME = r"(\d{1,2})(?:[:.]?(\d{2}))?\s*([ap]m)?"
 _TIMES = re.compile(rf"(?<![\w:.-]){_TIME}-{_TIME}(?![\w:.])", re.IGNORECASE | re.ASCII)
@@ -42,9 +42,9 @@ class Hours:
 
 def hours(text: str) -> Hours:
     """Return the hours of a text: days (else every day), times, and a time zone. Raises WrongValueError."""
-    plain = _DASH.sub("-", tidy(text))
+    plain = _DASH.sub("-", short(text))
     found = _TIMES.search(plain)
-    if found is None and re.search(r"\d[^-]*-[a-z]", plain, re.IGNORECASE):
+    if found is None and re.search(r"\d[^-\d]*-[a-z]", plain, re.IGNORECASE):
         raise WrongValueError(
             f"{tidy(text)!r} names a day for its end, and a window has at most 24 hours",
             'name only the days on which it begins: "fri 22:00-04:00"',
@@ -60,20 +60,13 @@ def hours(text: str) -> Hours:
 
 def days(text: str) -> frozenset[int]:
     """Return the days of `Fri, Sat`, `fri-mon` or `weekdays`; every day for an empty text. Raises WrongValueError."""
-    found: frozenset[int] = frozenset()
-    for part in filter(None, _FILLER.split(_DASH.sub("-", text).lower())):
-        if part in _GROUPS:
-            found |= _GROUPS[part]
-            continue
-        ends = [_day(name) for name in part.split("-")]
-        # From Friday to Monday goes over the end of the week.
-        found |= {(ends[0] + step) % len(DAYS) for step in range((ends[-1] - ends[0]) % len(DAYS) + 1)}
-    return found or _EVERY
+    parts = filter(None, _FILLER.split(_DASH.sub("-", short(text)).lower()))
+    return frozenset(day for part in parts for day in _GROUPS.get(part) or _range(part)) or _EVERY
 
 
 def zone(name: str) -> tzinfo:
     """Return the time zone of `Europe/Berlin`, `berlin`, `UTC`, `GMT+2` or `+0200`. Raises WrongValueError."""
-    word = re.sub(r"\s*([+/-])\s*", r"\1", tidy(name)).replace(" ", "_")
+    word = re.sub(r"(?:(?<!\s)\s+)?([+/-])\s*", r"\1", short(name)).replace(" ", "_")
     offset = _OFFSET.fullmatch(word)
     if word and offset is not None:
         ahead = timedelta(hours=int(offset[2] or 0), minutes=int(offset[3] or 0))
@@ -106,9 +99,21 @@ def _zones() -> dict[str, tuple[str, ...]]:
     return found | {name.lower(): (name,) for name in available_timezones()}
 
 
+def _range(part: str) -> frozenset[int]:
+    """Return the days of `fri`, or of `fri-mon`, which goes over the end of the week."""
+    named = [_day(name) for name in part.split("-")]
+    found = frozenset((named[0] + step) % len(DAYS) for step in range((named[-1] - named[0]) % len(DAYS) + 1))
+    if named[2:] and found != {*named}:  # `fri-sat-sun` has only one meaning
+        words = [DAYS[day][:_SHORTEST] for day in named]
+        raise WrongValueError(
+            f"{part!r} can be a list of days or a range", f"write {','.join(words)} or {words[0]}-{words[-1]}"
+        )
+    return found
+
+
 def _are_days(word: str) -> bool:
     try:
-        return bool(days(word))
+        return bool(days(word.partition("-")[0] or word))
     except WrongValueError:
         return False
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fnmatch
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -86,4 +87,4 @@ def matches(node: Named, key: str, words: tuple[str, ...], kind: str) -> bool:
 @lru_cache(maxsize=4096)
 def _like(word: str) -> re.Pattern[str]:
     """Return the pattern of a word. Only `*` is special: it matches any characters."""
-    return re.compile(".*".join(map(re.escape, word.split("*"))), re.DOTALL)
+    return re.compile(fnmatch.translate(re.sub(r"[?[]", r"[\g<0>]", word)))  # fnmatch's `*` never backtracks

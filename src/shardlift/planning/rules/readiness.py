@@ -19,7 +19,7 @@ OVERRIDE = "compatibility.override_main_response_version"
 _SECURITY = "/_plugins/_security/api/validate"
 _DEPRECATIONS = "/_migration/deprecations"
 _SET_BY_ENGINE = frozenset({"client.type"})  # every node lists it, although no file has it
-_ELASTIC_PROGRAM = re.compile(r"([\w-]*(?:beat|logstash|kibana|elasticsearch)[\w-]*)/(\d+)\.", re.IGNORECASE)
+_ELASTIC_PROGRAM = re.compile(r"(beat|logstash|kibana|elasticsearch)[\w-]{0,64}/(\d{1,9})\.", re.IGNORECASE)
 _EXPIRES_NOW, _EXPIRES_SOON = timedelta(days=1), timedelta(days=14)
 _DASHBOARDS = ".kibana"
 _OPENSEARCH_3 = 3

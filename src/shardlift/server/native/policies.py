@@ -21,4 +21,6 @@ def asked_policy(found: Located, asked: PolicyBody, *, canary: bool) -> Policy:
 
 def given_gates(body: GatesBody | None) -> dict[str, object]:
     """Return only the given fields: an empty object removes all gates, and one without limits is an error."""
-    return {} if body is None else body.model_dump(exclude_unset=True, exclude_none=True)
+    given = {} if body is None else body.model_dump(exclude_unset=True, exclude_none=True)
+    # The body has read these limits. Without its sign, 0.5% would now look like a mistake for 50.
+    return {name: f"{limit}%" if name.endswith("_percent") else limit for name, limit in given.items()}

@@ -1,0 +1,96 @@
+"""No regular expression of the product needs more steps than the length of its text explains.
+
+Python holds its global lock while it matches, so one slow pattern stops the whole server, and its leases run out.
+"""
+
+from __future__ import annotations
+
+import ast
+import importlib
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+import shardlift
+from shardlift.planning.allocation.filters import Named, matches
+from tests.regex_steps import Matcher
+
+SOURCE = Path(shardlift.__file__).parent
+METHODS = {"match", "fullmatch", "search", "sub", "subn", "split", "findall", "finditer"}
+# Files with a pattern that is slow or made of variables, and why no request and no user of a cluster can exploit it.
+EXEMPT = {
+    "hosts/moved_settings.py": "a choice of the literal names of hosts",
+    "hosts/node_certificates.py": "only the operator's configuration of a node",
+    "hosts/ssh_config.py": "only the operator's ssh_config",
+    "planning/allocation/filters.py": "fnmatch makes the pattern; a test below tries it",
+    "server/web/views/words.py": "the literal name of a cluster, and one number behind it",
+}
+
+
+def patterns(file: Path) -> Iterator[tuple[int, re.Pattern[Any] | None, str]]:
+    """Yield line, pattern and method of each use. The pattern is None if the code builds it from variables."""
+    nodes = list(ast.walk(ast.parse(file.read_text("utf-8"))))
+    calls = [(one, one.func) for one in nodes if isinstance(one, ast.Call) and isinstance(one.func, ast.Attribute)]
+    names = {one.value: ast.unparse(one.targets[0]) for one in nodes if isinstance(one, ast.Assign)}
+    for call, function in calls:
+        if ast.unparse(function.value) != "re" or function.attr not in {*METHODS, "compile"}:
+            continue
+        used = {one.attr for _, one in calls if ast.unparse(one.value) == names.get(call)} & METHODS
+        for method in [function.attr] if function.attr != "compile" else sorted(used) or ["finditer"]:
+            yield call.lineno, _pattern(file, call), method
+
+
+def _pattern(file: Path, call: ast.Call) -> re.Pattern[Any] | None:
+    module = importlib.import_module(".".join(file.relative_to(SOURCE.parent).with_suffix("").parts))
+    given = [*call.args[1:], *(one.value for one in call.keywords)]
+    flags = [text for one in given if re.fullmatch(r"re\.[A-Z]+( \| re\.[A-Z]+)*", text := ast.unparse(one))]
+    try:
+        made: re.Pattern[Any] = eval(f"re.compile({', '.join([ast.unparse(call.args[0]), *flags])})", vars(module))
+    except NameError:
+        return None
+    return made
+
+
+def costly(file: Path) -> list[str]:
+    found = []
+    for line, pattern, method in patterns(file):
+        text = "texts that this test cannot know" if pattern is None else Matcher(pattern, method).costly_text()
+        found += [f"{file.relative_to(SOURCE)}:{line}: {method} is slow on {text}"] if text else []
+    return found
+
+
+def test_each_pattern_needs_steps_in_proportion_to_its_text() -> None:
+    """To repair a pattern, limit its repeats, or let it begin only where a run begins: `(?<!\\s)\\s+x`."""
+    files = [one for one in sorted(SOURCE.rglob("*.py")) if re.search(r"\bre\.", one.read_text("utf-8"))]
+    assert SOURCE / "model" / "values" / "times.py" in files
+    found = [line for file in files if str(file.relative_to(SOURCE)) not in EXEMPT for line in costly(file)]
+    assert not found, "\n".join(found)
+    assert [name for name in EXEMPT if not costly(SOURCE / name)] == [], "these need no exemption"
+
+
+@pytest.mark.parametrize(
+    ("pattern", "method", "slow"),
+    [
+        (r"\s*%$", "sub", True),
+        (r"\s*%$", "match", False),
+        (r"(?<!\s)\s*%$", "sub", False),
+        (r"(a+)+b", "fullmatch", True),
+        (r"\d+\.?\d*x", "fullmatch", True),
+        (r"<b>(.*?)</b>", "findall", True),
+        (r"[a-z]{1,64}=", "search", False),
+        (r"\w+(,\w+)*", "fullmatch", False),
+    ],
+)
+def test_the_count_tells_slow_patterns_from_quick_ones(pattern: str, method: str, slow: bool) -> None:
+    assert (Matcher(re.compile(pattern), method).costly_text() is not None) == slow
+
+
+def test_a_filter_with_many_stars_ends() -> None:
+    """Whoever may create an index chooses its filters. With `.*` for each star, this test would run for years."""
+    node = SimpleNamespace(name="a" * 60 + "[?]")
+    for end, hit in (("b", False), ("[?]", True), ("???", False)):
+        assert matches(cast("Named", node), "_name", ("*a" * 30 + end,), "include") == hit
