@@ -194,7 +194,7 @@ async def test_the_readiness_of_opensearch(answer: Reply, old: bool | None, unre
     overrides = {
         "GET /_cluster/state/metadata": with_templates("opensearch-2.19.4"),
         "GET /_nodes/settings,jvm": Reply(200, {"nodes": {"x": HOST}}),
-        "GET /_nodes/jvm,os,plugins": Reply(200, nodes),
+        "GET /_nodes/jvm,os,plugins,settings": Reply(200, nodes),
         f"GET {VALIDATE}": answer,
     }
     async with engine_on(overrides=overrides) as (engine, node):

@@ -66,6 +66,7 @@ async def test_only_the_time_between_two_readings_counts() -> None:
     assert second.load.search_ms == 20
     silent, still = await read(), await read()
     assert (still.health, still.problem, still.since) == (None, "no node answers", silent.at)
+    assert still.earlier == second.nodes
 
 
 async def test_a_cluster_is_read_once_for_all_who_look_and_an_old_reading_is_none() -> None:

@@ -58,6 +58,8 @@ _MEMBER_FIELDS = ("name", "ephemeral_id", "transport_address")
 _NODE_FIELDS = (
     "version",
     "build_type",
+    "build_flavor",
+    "settings.path.home",
     "roles",
     "attributes",
     "plugins.name",
@@ -96,7 +98,9 @@ MEMBERS = Call(
     {"filter_path": "master_node,cluster_manager_node," + _fields("nodes.*.", _MEMBER_FIELDS)},
     master=True,
 )
-NODES = Call("GET", "/_nodes/jvm,os,plugins", {"filter_path": _fields("nodes.*.", _NODE_FIELDS), "timeout": "3s"})
+NODES = Call(
+    "GET", "/_nodes/jvm,os,plugins,settings", {"filter_path": _fields("nodes.*.", _NODE_FIELDS), "timeout": "3s"}
+)
 # How others reach each node, and where it runs. Only settings of the configuration file, without defaults.
 PLACES = Call(
     "GET",

@@ -93,6 +93,8 @@ def _member(node_id: str, entry: Json, own: Json) -> NodeSeen:
         started_at_ms=own.get("jvm", {}).get("start_time_in_millis"),
         installed_as=str(own.get("build_type", "")),
         unfinished=_UNFINISHED.search(own["version"]) is not None,
+        home=str(_at(own, "settings", "path").get("home", "")),
+        flavor=str(own.get("build_flavor", "")),
     )
 
 

@@ -74,7 +74,8 @@ class NodeSeen:
     figures as the engine gives them, all None when unread. `*_total` and `*_time_ms` only grow while the process lives:
     queries and indexing operations done on its copies and the time they took, and requests refused by its search and
     write queues. `installed_as`: `deb`, `rpm`, `docker`, `tar` and so on, empty if unknown. `unfinished`: whether its
-    release is a candidate, such as 9.0.0-rc1.
+    release is a candidate, such as 9.0.0-rc1. `home`: the folder of its engine. `flavor`: `oss` for an Elasticsearch
+    without X-Pack.
     """
 
     name: str
@@ -89,6 +90,8 @@ class NodeSeen:
     started_at_ms: int | None = None
     installed_as: str = ""
     unfinished: bool = False
+    home: str = ""
+    flavor: str = ""
     disk_total_bytes: int | None = None
     disk_available_bytes: int | None = None
     heap_used_percent: int | None = None

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from shardlift.model import EngineKind, Image, NodePlan, NodeSeen, Policy
 from shardlift.printed import command, named
 from shardlift.releases.built_in import is_built_in
+from shardlift.releases.packages import is_packaged, product_at, unit_of, vendor_package
 
 # Plugins of the engine's makers, which have one file for each release.
 _PLUGIN = re.compile(r"(analysis|discovery|ingest|mapper|repository|store)-[a-z0-9-]+")
@@ -25,39 +26,73 @@ def upgrade_commands(node: NodeSeen | None, image: Image) -> str | None:
 
     What can fail comes before the stop. If a step fails, none follows, and systemd may start the engine again.
     """
-    if node is None or node.installed_as not in {"deb", "rpm"} or node.engine is not image.engine or _unusual(node):
+    if node is None or not is_packaged(node) or node.engine is not image.engine or _unusual(node):
+        return None
+    if vendor_package(node, node.version) != vendor_package(node, image.version):  # dnf refuses such an exchange
         return None
     return command("sudo bash -ec {}", "; ".join(_steps(node, image)))
 
 
 def instruction(node: NodeSeen | None, image: Image) -> str:
     """Return what to do on the host, as the rest of a sentence such as `on data-3, ...`."""
-    commands = upgrade_commands(node, image)
-    if node is not None and commands is not None:
+    if node is None:  # nobody knows any more where it came from
+        return (
+            f"upgrade the node's own package, archive or container so that it runs {image.reference}, with the same "
+            "configuration and data folder, and start it"
+        )
+    if (commands := upgrade_commands(node, image)) is not None:
         source = f"first add {needed} unless the host has it; then " if (needed := new_source(node, image)) else ""
         zypper = ". If the host has zypper, do the same with it: download, stop, install, start"
         return f"{source}run `{commands}`{zypper if node.installed_as == 'rpm' else ''}"
-    if node is not None and node.engine is not image.engine:
+    if other := _of_another_package(node, image):
+        return other
+    if node.engine is not image.engine:
         return (
             f"install {image.reference} beside {node.engine}, without starting it, and give it the settings, "
             f"certificates and plugins of the node. Then stop and disable {node.engine}, give its data folder to "
             f"{image.engine}, and start {image.engine}"
         )
-    if node is not None and node.installed_as == "docker":
+    if node.installed_as == "docker":
         return f"replace the container by one of {image.reference}, with the same settings and volumes"
-    plugins = ", its plugins for the same release," if node is not None and _unusual(node) else ""
+    plugins = ", its plugins for the same release," if _unusual(node) else ""
     return (
         f"download {image.reference}{plugins} and only then stop {image.engine}; install all with the same "
         "configuration and data folder, and start it"
     )
 
 
-def restart_instruction(node: NodeSeen | None, image: Image, policy: Policy) -> str:
+def _of_another_package(node: NodeSeen, image: Image) -> str:
+    """Return what to do if the vendor's usual package would be the wrong one for the node, else nothing."""
+    if product := product_at(node.home):
+        return (
+            f"stop {product.package}, upgrade its package or container to the release of {product.maker} that contains "
+            f"{image.reference}, and start it. Install no package of the engine itself"
+        )
+    if node.installed_as not in {"deb", "rpm"} or node.engine is not image.engine:
+        return ""
+    if not is_packaged(node):
+        return (
+            f"upgrade the package that has {named(node.home)} to the release of its maker that contains "
+            f"{image.reference}, and restart the node. That is not the folder of the vendor's package"
+        )
+    old, new = vendor_package(node, node.version), vendor_package(node, image.version)
+    if old == new:
+        return ""
+    return (
+        f"download {image.reference} as the package {new}, with your plugins, and only then stop {image.engine}; "
+        f"replace the package {old} by it, with the same configuration and data folder, and start it"
+    )
+
+
+def restart_instruction(node: NodeSeen | None, policy: Policy) -> str:
     """Return what to do on the host to restart the node, as `instruction` does for an upgrade."""
-    packaged = node is not None and node.installed_as in {"deb", "rpm"}
+    unit = None if node is None else unit_of(node)
 
     def systemctl(verb: str) -> str:
-        return f"run `{command('sudo systemctl {} {}', verb, str(image.engine))}`" if packaged else f"{verb} the node"
+        if node is None or unit is None:
+            return f"{verb} the node"
+        run = f"run `{command('sudo systemctl {} {}', verb, unit)}`"
+        return run if is_packaged(node) else f"{run} (or {verb} its container)"  # a product looks the same in both
 
     if not (policy.script or policy.reboot):
         return systemctl("restart")
@@ -70,23 +105,27 @@ def restart_instruction(node: NodeSeen | None, image: Image, policy: Policy) -> 
     return ", then ".join(parts)
 
 
-def replacement_instruction(image: Image, plan: NodePlan) -> str:
+def replacement_instruction(node: NodeSeen | None, image: Image, plan: NodePlan) -> str:
     """Return what to do to replace a node, as `instruction` does for an upgrade."""
     if plan.host is None:
         return "stop the node, move everything out of its data folder, and start it"
     zone = f", in zone {plan.to_zone}" if plan.to_zone else ""
+    product = None if node is None else product_at(node.home)
+    what = (
+        f"the same release of {product.package}" if product else f"the node's package or archive of {image.reference}"
+    )
     return (
-        f"install {image.reference} on {plan.host.name}{zone}, with the name, settings, certificates, keystore and "
+        f"install {what} on {plan.host.name}{zone}, with the name, settings, certificates, keystore and "
         "plugins of the node, and an empty data folder. Then stop and disable the engine here, and start it there"
     )
 
 
 def new_source(node: NodeSeen, image: Image) -> str:
     """Return which package source the host needs, or nothing if its present one can have the release."""
-    packaged = node.installed_as in {"deb", "rpm"}
-    if not packaged or (node.engine, node.version.major) == (image.engine, image.version.major):
+    if not is_packaged(node) or (node.engine, node.version.major) == (image.engine, image.version.major):
         return ""
-    return f"the vendor's package source for {image.engine} {image.version.major}.x"
+    package = vendor_package(node, image.version) if node.engine is image.engine else image.engine
+    return f"the vendor's package source for {package} {image.version.major}.x"
 
 
 def _unusual(node: NodeSeen) -> bool:
@@ -104,7 +143,8 @@ def _steps(node: NodeSeen, image: Image) -> Iterator[str]:
     old = [one.name for one in node.plugins if not _is_bundled(node, one.name)]
     files = {name: f"/var/cache/{name}-{version}.zip" for name in old if not is_built_in(name, image)}
     tool = f"/usr/share/{engine}/bin/{engine}-plugin"
-    download, install = _deb(engine, version) if node.installed_as == "deb" else _rpm(engine, version)
+    package = vendor_package(node, image.version)
+    download, install = _deb(package, version) if node.installed_as == "deb" else _rpm(package, version)
     yield from download
     for name, file in files.items():
         yield command("curl --fail --location --output {} {}", file, _FILES[image.engine].format(name, version))
@@ -123,15 +163,15 @@ def _steps(node: NodeSeen, image: Image) -> Iterator[str]:
         yield command("{} install --batch {}", tool, f"file://{file}")
     yield unmask
     if node.installed_as == "deb":  # dpkg has removed the hold
-        yield command('test -z "$held" || apt-mark hold {}', engine)
+        yield command('test -z "$held" || apt-mark hold {}', package)
     yield command("systemctl restart {}", engine)
 
 
-def _deb(engine: str, version: str) -> tuple[tuple[str, ...], str]:
+def _deb(name: str, version: str) -> tuple[tuple[str, ...], str]:
     """Return how to download the package, and how to install it. Edited files stay."""
-    package = f"{engine}={version}"
+    package = f"{name}={version}"
     download = (
-        command("held=$(apt-mark showhold {})", engine),
+        command("held=$(apt-mark showhold {})", name),
         "apt-get update || true",  # another source may be broken
         command("apt-get install --yes --allow-change-held-packages --download-only {}", package),
     )
@@ -142,11 +182,11 @@ def _deb(engine: str, version: str) -> tuple[tuple[str, ...], str]:
     return download, command(install, package)
 
 
-def _rpm(engine: str, version: str) -> tuple[tuple[str, ...], str]:
+def _rpm(name: str, version: str) -> tuple[tuple[str, ...], str]:
     """Return how to download the package, and how to install it. dnf asks before it trusts a new key."""
     # Elastic's manual leaves its source disabled.
-    source = '--setopt="*elastic*.enabled=1" ' if engine == EngineKind.ELASTICSEARCH else ""
-    package = f"{engine}-{version}"
+    source = '--setopt="*elastic*.enabled=1" ' if name.startswith(EngineKind.ELASTICSEARCH) else ""
+    package = f"{name}-{version}"
     download = command("dnf install --refresh --downloadonly " + source + "{}", package)
     return (download,), command("dnf install --assumeyes " + source + "{}", package)
 

@@ -144,6 +144,11 @@ class Adoption:
         access = access_of(self._encryption, cluster)
         return bool(access.authorization or access.client_pem)
 
+    def units(self, cluster: Cluster) -> Mapping[str, str]:
+        """Return the systemd unit of each node, by its name. Empty unless Shardlift has found them over SSH."""
+        login = access_of(self._encryption, cluster).ssh if cluster.driver == SSH else None
+        return {} if login is None else login.units
+
     def _running(self, cluster: Cluster, node: Node, member: NodeSeen | None) -> Node:
         if member is None:
             return node

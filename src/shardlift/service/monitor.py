@@ -37,7 +37,7 @@ class Reading:
     """A cluster at one moment. Without `health`, `problem` says why it has not answered `since` then.
 
     Without both, Shardlift is still asking. `load`: of the last 15 seconds or more. `lost`: of each index, the shards
-    without a copy that serves; only for a red cluster.
+    without a copy that serves; only for a red cluster. `earlier`: without `health`, the nodes of the last answer.
     """
 
     at: datetime
@@ -47,6 +47,7 @@ class Reading:
     since: datetime | None = None
     load: Served | None = None
     lost: Mapping[str, int] = field(default_factory=dict)
+    earlier: tuple[NodeSeen, ...] = ()
 
 
 @dataclass(slots=True)
@@ -126,7 +127,8 @@ class Monitor:
                 lost = _lost(await engine.shards()) if health.status is Health.RED else {}
         except (ShardliftError, TimeoutError) as error:
             problem = error.message if isinstance(error, ShardliftError) else f"no answer within {_ANSWER_S:.0f} s"
-            return Reading(at, problem=problem, since=last.since if last is not None and last.since else at)
+            last = last or Reading(at)
+            return Reading(at, problem=problem, since=last.since or at, earlier=last.nodes or last.earlier)
         reading = Reading(at, health, nodes, lost=lost)
         if last is None or last.health is None:
             return reading

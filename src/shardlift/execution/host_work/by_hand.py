@@ -111,9 +111,9 @@ class _Watch:
 
 def _todo(ctx: StepContext, member: NodeSeen | None) -> str:
     if not ctx.replaced:
-        return restart_instruction(member, ctx.image, ctx.policy)
+        return restart_instruction(member, ctx.policy)
     if ctx.plan.host is not None or ctx.plan.fresh_data:
-        return replacement_instruction(ctx.image, ctx.plan)
+        return replacement_instruction(member, ctx.image, ctx.plan)
     return instruction(member, ctx.image)
 
 

@@ -41,6 +41,9 @@ async def of_cluster(service: Service, cluster: Cluster, task: Task | None = Non
         path = next((one for one in paths if one.number_of(task.id)), None)
     task = task if superseded else newest
     found = replace(await _read(service, _Releases(service), cluster, task, FRESH_S), path=path, superseded=superseded)
+    if found.trouble is not None:
+        with suppress(ShardliftError):  # without the key, the page says that the cluster cannot be asked
+            found = replace(found, units=service.adoption.units(cluster))
     return found if task is None else replace(found, course=await course_of(service.store.database, task.id))
 
 

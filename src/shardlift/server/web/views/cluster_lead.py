@@ -18,6 +18,7 @@ from shardlift.server.web.views.words import NOUNS, at_time, count, cut, ms, rel
 from shardlift.service.repairs import left_half_done
 
 _TODO_MAX = 3
+_LOOK = "sudo journalctl --unit '*search*' --unit wazuh-indexer --unit graylog-datanode --since '1 hour ago'"
 
 
 def idle_lead(standing: Standing, saved: LastSnapshots | None) -> Lead:
@@ -123,10 +124,10 @@ def _repairs(standing: Standing) -> Iterator[Todo]:
         yield Todo("See whether the engines run", code=command("shardlift cluster show {}", cluster.name))
     else:
         where = names.some(nodes) if standing.down else "a host"
-        look = command("sudo journalctl --unit {} --since '1 hour ago'", cluster.engine)
+        look = command("sudo journalctl --unit {} --since '1 hour ago'", standing.unit) if standing.unit else _LOOK
         yield Todo(text("See on {} why the engine has ended", where), code=look)
     if kind_of(cluster.driver).by_hand or cluster.busy_with is not None or half:
-        start = "" if kind_of(cluster.driver).owned else command("sudo systemctl start {}", cluster.engine)
+        start = command("sudo systemctl start {}", standing.unit) if standing.unit else ""
         yield Todo("Remove the cause, then start the engine there", code=start)
     else:
         url = f"/clusters/{cluster.id}/start"

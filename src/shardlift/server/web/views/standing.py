@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import Enum, StrEnum, auto
@@ -23,6 +24,7 @@ from shardlift.model import (
 )
 from shardlift.model.course import Course
 from shardlift.planning.eta import Eta, eta
+from shardlift.releases.packages import config_of, unit_of
 from shardlift.server.web.views.words import Names
 from shardlift.service.monitor import Reading
 
@@ -97,6 +99,7 @@ class Standing:
     """`task`: the cluster's newest one, or one that is `superseded`. `target`: its release, None if that is unknown.
 
     `path`: the upgrade path that runs, or that of the task. `newer`: the newest release that one upgrade leads to.
+    `units`: the unit of each node, if Shardlift has found them on the hosts.
     """
 
     cluster: Cluster
@@ -108,6 +111,7 @@ class Standing:
     newer: Image | None = None
     course: Course = field(default_factory=Course)
     superseded: bool = False
+    units: Mapping[str, str] = field(default_factory=dict)
 
     @cached_property
     def names(self) -> Names:
@@ -180,6 +184,17 @@ class Standing:
             return ()  # the page of the newer task knows which are away
         return tuple(name for name in missing if not self._is_back_since_reading(name))
 
+    @property
+    def unit(self) -> str | None:
+        """Return the unit of the nodes that are down. None if it is unknown, or if they have different ones."""
+        found = {unit for name, unit in self.units.items() if name in self.down or not self.down}
+        return _only(found or set(map(unit_of, self.seen.nodes or self.seen.earlier)))
+
+    @property
+    def config(self) -> str | None:
+        """Return the folder with the files of each node. None if it is unknown, or if they have different ones."""
+        return _only(set(map(config_of, self.seen.nodes or self.seen.earlier)))
+
     def _is_back_since_reading(self, node: str) -> bool:
         if self.task is None:
             return False
@@ -222,3 +237,7 @@ def last_turn(task: Task) -> datetime:
     ends = (row.end for row in task.steps if row.order in _TURNS)
     approval = (row.begin for row in task.steps if row.order == SubStep.CLUSTER_REJOIN)
     return max(at for at in (task.created_at, task.ended_at, *ends, *approval) if at is not None)
+
+
+def _only(found: Collection[str | None]) -> str | None:
+    return next(iter(found)) if len(found) == 1 else None

@@ -331,8 +331,9 @@ class _Teller:
     def _remedies(self, row: StepRow) -> tuple[Todo, ...]:
         cluster, names = self.standing.cluster, self.standing.names
         if (option := _OPTION.search(cause_of(row))) and not kind_of(cluster.driver).owned:
-            files = f"/etc/{cluster.engine}/jvm.options"
+            files = f"{self.standing.config}/jvm.options"
             find = command("sudo grep -rn -e {} {} {}", option[1].lstrip("+-"), files, f"{files}.d/")
+            find = find if self.standing.config else ""
             return (Todo(text("Find the option on {}, and remove it", names.one(row.node)), code=find),)
         found = row.evidence.get("findings")
         findings = found[:3] if isinstance(found, list) else []
