@@ -132,11 +132,7 @@ class Naive:
     def _version_forbids(self, move: Move, group: dict[str, ShardCopy]) -> bool:
         target = self.members[move.target]
         primary = next(name for name, one in group.items() if one.primary)
-        if target.release < self.members[primary].release:
-            return True
-        older = any(not one.primary and self.members[name].release < target.release for name, one in group.items())
-        segments = self.indices[move.index].settings.get("index.replication.type") == "SEGMENT"
-        return segments and group[move.source].primary and older
+        return target.release < self.members[primary].release
 
     def _zones_forbid(self, move: Move, group: dict[str, ShardCopy]) -> bool:
         if not self.rule_input.seen.settings.persistent.get(next(iter(AWARE))):

@@ -55,7 +55,6 @@ async def test_copies_move_once_to_the_node_that_was_upgraded_last(fast_home: Pa
 
 
 async def test_an_upgrade_with_segment_replication(lab: Lab) -> None:
-    """No replica may be on an older node than its primary."""
     for name in lab.world.indices:
         lab.world.put_index_setting(name, "index.replication.type", "SEGMENT")
     await lab.finish(await lab.submit())

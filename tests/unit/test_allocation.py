@@ -12,7 +12,8 @@ from shardlift.planning.allocation.deciders import objections
 from shardlift.planning.allocation.filters import filters_of
 from shardlift.planning.allocation.limits import most_used_bytes, whole
 from shardlift.planning.allocation.state import State, build_state
-from tests.observations import CLUSTER, NAMES, copy, index, member, seen
+from shardlift.planning.explicit_moves import departures
+from tests.observations import CLUSTER, NAMES, copy, index, member, rule_input, seen
 
 A, B, C = NAMES
 TARGET = (True, Version(3, 4, 0))
@@ -76,12 +77,21 @@ def test_opensearch_is_newer_than_elasticsearch():
     assert against(C, members=nodes(a=younger, b=elder, c=elder)).keys() == {"node_version"}
 
 
-def test_a_segment_replicated_primary_waits_for_its_replica():
-    settings = {"index.replication.type": "SEGMENT"}
-    newer = {"version": "3.4.0"}
-    assert "replica" in against(C, indices=(index(settings=settings),), members=nodes(c=newer))["node_version"]
-    assert against(C, indices=(index(settings=settings),), members=nodes(b=newer, c=newer)) == {}
-    assert against(C, indices=(index(settings=settings),), members=nodes(c=newer), replica=True) == {}
+def test_the_engine_moves_a_segment_replicated_primary_to_a_newer_node():
+    """Its decider looks for the type of replication in the node's settings, where the engine refuses it."""
+    segments = (index(settings={"index.replication.type": "SEGMENT"}),)
+    assert against(C, indices=segments, members=nodes(c={"version": "3.4.0"})) == {}
+
+
+@pytest.mark.parametrize(("others", "target"), [((), C), (("old-4-1",), "old-4-1")])
+def test_a_segment_replicated_primary_goes_to_a_newer_node_only_if_no_other_takes_it(
+    others: tuple[str, ...], target: str
+):
+    asked = rule_input(
+        nodes=(*nodes(c={"version": "3.4.0"}), *map(member, others)),
+        indices=(index(settings={"index.replication.type": "SEGMENT"}),),
+    )
+    assert [move.target for move in departures(asked, A, {("books", 0)}, preferred={C}).moves] == [target]
 
 
 @pytest.mark.parametrize(

@@ -40,7 +40,7 @@ def departures(
 
     The nodes `first` are the first choice, then the `preferred` ones: nodes that are upgraded, so that nothing moves
     twice. Nodes in `closed` get nothing. Large copies move first, which ends soonest. With segment replication, the
-    primary moves after its replicas, since no older node may have a replica of a newer primary.
+    primary moves after its replicas, since an older node may be unable to read the segments of a newer one.
     """
     state = build_state(rule_input.seen, rule_input.cluster.nodes, _release(rule_input))
     place = state.places.get(source)

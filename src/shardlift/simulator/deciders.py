@@ -86,6 +86,7 @@ def _same_shard(cluster: ClusterState, index: SimIndex, copy: Copy, node: SimNod
 
 
 def _node_version(cluster: ClusterState, index: SimIndex, copy: Copy, node: SimNode) -> Iterator[Objection]:
+    del index  # also with segment replication, as on OpenSearch 2.19
     primary = cluster.primary(copy.group)
     if copy.primary:
         if copy.node is None:
@@ -93,14 +94,6 @@ def _node_version(cluster: ClusterState, index: SimIndex, copy: Copy, node: SimN
         source = cluster.nodes[copy.node]
         if node.release < source.release:
             yield "node_version", "NO", f"cannot relocate primary to {node.version} from a newer {source.version}"
-        if index.settings.get("index.replication.type") == "SEGMENT" and node.release > source.release:
-            older = [
-                other
-                for other in cluster.group(copy.group)
-                if not other.primary and other.node is not None and cluster.nodes[other.node].release < node.release
-            ]
-            if older:
-                yield "node_version", "NO", "a replica of this segment-replicated shard is on an older node"
     elif primary is not None and primary.node is not None and node.release < cluster.nodes[primary.node].release:
         newer = cluster.nodes[primary.node].version
         yield "node_version", "NO", f"cannot allocate replica to {node.version}: its primary is on a newer {newer}"

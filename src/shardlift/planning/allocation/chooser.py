@@ -92,16 +92,33 @@ class Chooser:
         return self._vain < _VAIN_MAX
 
     def choose(self, copy: Copy) -> Place | None:
-        """Return the least loaded node that may take the copy now, or None."""
-        state, index = self._state, copy.group.index
+        """Return the least loaded node that may take the copy now, or None. Nodes up to `newest_for` come first."""
         for decide in ANYWHERE:
-            if decide(state, copy) is not None:
+            if decide(self._state, copy) is not None:
                 return None
+        high, target = self.newest_for(copy), self._state.target_rank
+        return self._up_to(high, copy) or (self._up_to(target, copy) if high < target else None)
+
+    def newest_for(self, copy: Copy) -> int:
+        """Return the rank of the newest release that is good for the copy.
+
+        With segment replication, replicas on older nodes may be unable to read what their primary writes. The engine
+        does not care, so a primary goes to a newer node all the same if no other one takes it.
+        """
+        group, target = copy.group, self._state.target_rank
+        if not group.index.segment or group.primary is not copy:
+            return target
+        return min(
+            (one.place.rank for one in group.copies if one is not copy and one.started and one.place), default=target
+        )
+
+    def _up_to(self, high: int, copy: Copy) -> Place | None:
+        state, index = self._state, copy.group.index
         deciders = self._deciders.get(index)
         if deciders is None:
             deciders = self._deciders[index] = deciders_for(state, index, located=self._by_location)
         best: Place | None = None
-        for pool in self._pools(copy).values():
+        for pool in self._pools(copy, high).values():
             if self._by_location and awareness(state, copy, pool.sample) is not None:
                 continue
             best = self._least(pool, copy, deciders, best) or best
@@ -160,15 +177,10 @@ class Chooser:
         pool.room = max((_room(one[3]) for one in pool.parked), default=0)
         return None
 
-    def _pools(self, copy: Copy) -> dict[_Location, _Pool]:
-        """Return the pools by location, without the nodes to which the decider node_version objects."""
-        low, high = 0, self._state.target_rank
+    def _pools(self, copy: Copy, high: int) -> dict[_Location, _Pool]:
+        """Return the pools by location: of nodes up to the rank `high` to which node_version does not object."""
         index, primary = copy.group.index, copy.group.primary
-        if primary is not None and primary.place is not None:
-            low = primary.place.rank
-        if index.segment and primary is copy:
-            ranks = [one.place.rank for one in copy.group.copies if one is not copy and one.started and one.place]
-            high = min(ranks, default=high)
+        low = 0 if primary is None or primary.place is None else primary.place.rank
         reach = self._reach(index.kin)
         found = reach.pools.get((low, high))
         if found is None:

@@ -113,8 +113,8 @@ def same_shard(state: State, copy: Copy, place: Place) -> Objection:
 def node_version(state: State, copy: Copy, place: Place) -> Objection:
     """A primary never moves to an older node, and a replica never to a node older than that of its primary.
 
-    With segment replication, a primary does not move to a newer node while a replica is on an older one, which could
-    not read the segments.
+    OpenSearch means to keep a segment-replicated primary off nodes that are newer than its replicas, but never does: it
+    looks for the type of replication in the node's settings, where no setting of an index may be (OpenSearch #19236).
     """
     del state
     primary = copy.group.primary
@@ -126,10 +126,6 @@ def node_version(state: State, copy: Copy, place: Place) -> Objection:
     source = copy.place
     if source is not None and place.rank < source.rank:
         return f"cannot relocate the primary from [{_release(source)}] to the older [{_release(place)}]"
-    if copy.group.index.segment:
-        for other in copy.group.copies:
-            if other is not copy and other.started and other.place is not None and other.place.rank < place.rank:
-                return f"a replica of this segment-replicated shard is on an older node [{_release(other.place)}]"
     return None
 
 

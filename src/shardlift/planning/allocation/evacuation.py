@@ -74,9 +74,10 @@ def drain(
 
 def _of(tiers: Sequence[Collection[Place]], chooser: Chooser, copy: Copy) -> Place | None:
     """The least loaded node of the first tier that may take the copy; with many nodes, of the first few."""
+    newest = chooser.newest_for(copy) if copy.group.index.segment else None
     for tier in tiers:
         for place in tier if len(tier) == 1 else nsmallest(_TIER_MAX, tier, key=_BY_LOAD):
-            if chooser.legal(copy, place):
+            if (newest is None or place.rank <= newest) and chooser.legal(copy, place):
                 return place
     return None
 
