@@ -12,7 +12,8 @@ from shardlift.model.values.numbers import size
 
 _DISK = "cluster.routing.allocation.disk."
 WATERMARK_LOW = f"{_DISK}watermark.low"
-_LOW_DEFAULT = "85%"  # of both engines, all versions
+_HIGH = f"{_DISK}watermark.high"
+_LOW_DEFAULT, _HIGH_DEFAULT = "85%", "90%"  # of both engines, all versions
 
 
 def size_bytes(text: str) -> int | None:
@@ -36,18 +37,27 @@ def watermark_low(settings: ClusterSettings) -> str:
 
 def free_at_low(settings: ClusterSettings, total_bytes: int) -> int | None:
     """Bytes that are free on a disk of that size at the low watermark; None when its value cannot be read."""
-    share = _share(watermark_low(settings))
+    return _free_at(settings, WATERMARK_LOW, watermark_low(settings), total_bytes)
+
+
+def free_at_high(settings: ClusterSettings, total_bytes: int) -> int | None:
+    """The same at the high watermark."""
+    return _free_at(settings, _HIGH, (settings.effective(_HIGH) or _HIGH_DEFAULT).strip(), total_bytes)
+
+
+def _free_at(settings: ClusterSettings, watermark: str, text: str, total_bytes: int) -> int | None:
+    share = _share(text)
     if share is None:
-        return size_bytes(watermark_low(settings))
+        return size_bytes(text)
     free = total_bytes - int(total_bytes * share)
-    headroom = _headroom(settings)
+    headroom = _headroom(settings, watermark)
     return free if headroom is None else min(free, headroom)
 
 
-def _headroom(settings: ClusterSettings) -> int | None:
+def _headroom(settings: ClusterSettings, watermark: str) -> int | None:
     """As set, or, as long as nobody has set the watermark itself, by default."""
-    key, set_by_hand = f"{WATERMARK_LOW}.max_headroom", {**settings.persistent, **settings.transient}
-    text = set_by_hand.get(key) or ("" if WATERMARK_LOW in set_by_hand else settings.defaults.get(key, ""))
+    key, set_by_hand = f"{watermark}.max_headroom", {**settings.persistent, **settings.transient}
+    text = set_by_hand.get(key) or ("" if watermark in set_by_hand else settings.defaults.get(key, ""))
     return size_bytes(text)
 
 

@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 
-from shardlift.model import Decision, Explanation, Finding, Forecast, MoveVerdict, Stuck
+from shardlift.model import Decision, Explanation, Finding, Forecast, MoveVerdict, Stuck, TaskKind
 from shardlift.planning.allocation.deciders import objections
 from shardlift.planning.allocation.state import Copy, Place, State
 from shardlift.planning.remedies import remedy
@@ -115,14 +115,18 @@ def held_findings(rule_input: RuleInput, obstacles: Obstacles) -> tuple[Finding,
     return tuple(_finding(rule_input, one) for one in obstacles.stuck()[:_FINDINGS_MAX])
 
 
-def stuck_findings(rule_input: RuleInput, forecast: Forecast, refused: Collection[str] = ()) -> tuple[Finding, ...]:
+def stuck_findings(
+    rule_input: RuleInput, forecast: Forecast, refused: Collection[str] = (), canary: str | None = None
+) -> tuple[Finding, ...]:
     """Return a finding for each index, node and decider. One more finding counts those after the first twenty.
 
-    `refused`: indices that a rule blocks already. No warning calls their copies harmless.
+    `refused`: indices that a rule blocks already. No warning calls their copies harmless. `canary`: the node that takes
+    no copies until someone approves it.
     """
     stuck = [one for one in forecast.stuck if one.held or one.index not in refused]
+    stuck.sort(key=lambda one: (not one.held, one.node != canary))
     shown, more = stuck[:_FINDINGS_MAX], stuck[_FINDINGS_MAX:]
-    findings = [_finding(rule_input, one) for one in shown]
+    findings = [_finding(rule_input, one, of_canary=one.node == canary) for one in shown]
     held = forecast.unlisted_held + sum(one.copies for one in more if one.held)
     kept = forecast.unlisted_kept + sum(one.copies for one in more if not one.held)
     if held or kept:
@@ -148,20 +152,28 @@ def stuck_findings(rule_input: RuleInput, forecast: Forecast, refused: Collectio
     return tuple(findings)
 
 
-def _finding(rule_input: RuleInput, stuck: Stuck) -> Finding:
+def _finding(rule_input: RuleInput, stuck: Stuck, *, of_canary: bool = False) -> Finding:
     shards = ", ".join(map(str, stuck.shards)) + (" and more" if stuck.copies > len(stuck.shards) else "")
+    way = remedy(rule_input, stuck.index, stuck.decider)
     if stuck.held:
         reason = f"{stuck.copies} copies cannot move, and no other copy of their shards is started ({stuck.decider})"
+    elif of_canary:
+        reason = (
+            f"{stuck.copies} replicas stay unassigned until you approve the canary, because no other node takes them "
+            f"({stuck.decider})"
+        )
+        without = "use --no-canary" if rule_input.kind is TaskKind.UPGRADING else "leave out --canary"
+        way = f"approve it soon, or {without}, or {way}"
     else:
         reason = (
             f"{stuck.copies} copies cannot move ({stuck.decider}); other copies of their shards are started, so the "
-            "engine can rebuild them"
+            "engine can rebuild them when the node is back"
         )
     return (blocks if stuck.held else warns)(
         f"{stuck.index}[{shards}] on {stuck.node}",
         reason=reason,
         evidence="; ".join(f"{one.decider} {one.explanation}" for one in stuck.decisions) or "no other data node",
-        remedy=remedy(rule_input, stuck.index, stuck.decider),
+        remedy=way,
         rule=RULE,
     )
 

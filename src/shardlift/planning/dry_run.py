@@ -30,6 +30,7 @@ from shardlift.planning.planner import draft_plan, plan_upgrade
 from shardlift.planning.rules.availability import single_copies
 from shardlift.planning.rules.lists import ALONE
 from shardlift.planning.rules.placement import unfitting
+from shardlift.planning.rules.returning import copies_can_return, homeless_copies
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.rules.zones import held_settings
 from shardlift.planning.spare_nodes import spare_nodes
@@ -51,7 +52,11 @@ def plan_and_forecast(rule_input: RuleInput) -> tuple[Plan | None, Forecast | No
     if not draft.batches:
         return plan, None, findings
     dry_run = forecast(rule_input, draft)
-    findings += stuck_findings(rule_input, dry_run, {index.name for index in unfitting(rule_input)})
+    refused = {index.name for index in unfitting(rule_input)}
+    if any(finding.rule == copies_can_return.__name__ for finding in findings):
+        refused |= {copy.index for copy in homeless_copies(rule_input)}
+    canary = next((node.name for node in draft.nodes if node.canary), None)
+    findings += stuck_findings(rule_input, dry_run, refused, canary)
     if any(finding.severity is Severity.BLOCK for finding in findings):
         plan = None
     if plan is not None:

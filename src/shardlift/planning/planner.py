@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from shardlift.model import Finding, Node, NodePlan, NodeSeen, Plan, Severity, Strategy, TaskKind
+from shardlift.model import Finding, Node, NodePlan, NodeSeen, Plan, Severity, Strategy
 from shardlift.planning.batches import make_batches
 from shardlift.planning.roles import holds_data
 from shardlift.planning.rules.lists import check_batches, check_plan
@@ -57,8 +57,6 @@ def _node_plan(node: Node, member: NodeSeen | None, rule_input: RuleInput, *, ca
     # A node without data has nothing to drain, and its data path holds the cluster state that lets it vote.
     with_data = holds_data(node, member)
     drains = rule_input.strategy.empties and with_data
-    keeps_disk = rule_input.operated and rule_input.kind is TaskKind.UPGRADING
-    fresh = not keeps_disk and (drains or (rule_input.unsaved and with_data))
     # A canary is always evacuated, so that nothing is missing while it waits for an approval.
     drained = member is not None and (drains or (canary and with_data))
     # OpenSearch mounts indices from snapshots on nodes without a data role.
@@ -67,7 +65,7 @@ def _node_plan(node: Node, member: NodeSeen | None, rule_input: RuleInput, *, ca
         node_id=node.id,
         name=node.name,
         from_version="" if member is None else str(member.version),
-        fresh_data=fresh,
+        fresh_data=with_data and rule_input.wipes,
         drained=drained,
         moves_last_copies=rule_input.moves_last_copies and has_copies and not drained,
         repair=member is None,

@@ -12,6 +12,7 @@ from shardlift.model import (
     Image,
     NewHost,
     Node,
+    NodePlan,
     Observation,
     PluginSeen,
     Severity,
@@ -28,7 +29,8 @@ class RuleInput:
 
     The question is about the whole plan, unless one of these is set:
 
-    - `node`: may this node stop now? `mates` names the nodes that stop at the same moment.
+    - `node`: may this node stop now? `mates` names the nodes that stop at the same moment. `node_plan`: what happens
+      to the node. `holds_replicas`: the task itself has restricted `allocation.enable`.
     - `batches`: is this order safe? The nodes of a batch stop together, and the batches follow each other.
 
     The request decides `backup_check`, `load_check`, `batch_size` (most nodes in a batch) and `canary` (the first node
@@ -68,6 +70,8 @@ class RuleInput:
     hosts: Mapping[str, HostReport] = field(default_factory=dict)
     new_hosts: Mapping[str, NewHost] = field(default_factory=dict)
     reboots: bool = False
+    node_plan: NodePlan | None = None
+    holds_replicas: bool = False
 
     @property
     def zone_attribute(self) -> str:
@@ -102,6 +106,12 @@ class RuleInput:
     def keeps_copies(self) -> bool:
         """Whether all shard copies stay on a node while it is away."""
         return (self.strategy is Strategy.IN_PLACE and not self.moves_last_copies) or self.unsaved
+
+    @property
+    def wipes(self) -> bool:
+        """Whether data nodes return with an empty disk."""
+        keeps_disk = self.operated and self.kind is TaskKind.UPGRADING
+        return not keeps_disk and (self.strategy.empties or self.unsaved)
 
     def or_strategy(self, other: Strategy) -> str:
         """Return the end of a remedy that offers another strategy. Only an upgrade that has not begun has a choice."""

@@ -1,0 +1,177 @@
+"""Which shard copies find no place again after their node has stopped and returned.
+
+A started copy may stay on a node where the engine would not put it, as long as no other node takes it. A stop ends
+that. The engine promotes another copy, so the one on the node returns as a replica, and needs the consent of all
+deciders, although its files are there (ReplicaShardAllocator). Only a last copy returns as the primary, which the
+engine forces onto its node (PrimaryShardAllocator).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
+
+from shardlift.model import Decision, Version
+from shardlift.model.disk import free_at_high
+from shardlift.planning.allocation.deciders import (
+    Decider,
+    awareness,
+    data_tier,
+    enable,
+    filter,  # noqa: A004 - the engine's word
+    node_version,
+    same_shard,
+    shards_limit,
+    suits,
+)
+from shardlift.planning.allocation.state import Copy, Kin, Place, State
+
+# From here on, Elasticsearch is known to take the size of a replica from its primary (ExpectedShardSizeEstimator).
+_SIZE_OF_PRIMARY = Version(8, 19, 0)
+
+
+@dataclass(frozen=True, slots=True)
+class Comeback:
+    """How a node returns. `emptied`: its copies leave before. `wiped`: it gets an empty disk, and so a new id.
+
+    `zone` and `address`: empty if they stay, or if nobody knows the new ones.
+    """
+
+    name: str
+    emptied: bool = False
+    wiped: bool = False
+    zone: str = ""
+    address: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Homeless:
+    """A copy that no node takes. `objection`: that of its own node."""
+
+    index: str
+    shard: int
+    objection: Decision
+
+
+def homeless(state: State, comebacks: Iterable[Comeback], unasked: Collection[str] = ()) -> Iterator[Homeless]:
+    """Stop and return the nodes one after the other, and yield the copies that stay unassigned. Changes `state`.
+
+    `unasked`: names of deciders to leave out.
+    """
+    present = [one for one in comebacks if one.name in state.places and state.places[one.name].present]
+    deciders: dict[str, Decider] = {"enable": _enable, "shards_limit": shards_limit}
+    # While nodes change zones or versions, a replica may have to wait for a later node.
+    if state.attributes and not any(one.zone for one in present):
+        deciders["awareness"] = awareness
+    if all(state.places[one.name].rank >= state.target_rank for one in present):
+        deciders["node_version"] = node_version
+    walk = _Walk(state, {name: decide for name, decide in deciders.items() if name not in unasked})
+    for comeback in present:
+        yield from walk.stop_and_return(comeback)
+
+
+def _enable(state: State, copy: Copy, _place: Place) -> str | None:
+    return enable(state, copy)
+
+
+class _Walk:
+    def __init__(self, state: State, deciders: Mapping[str, Decider]) -> None:
+        self._state, self._deciders = state, deciders
+        self._suited: dict[Kin, list[Place]] = {}
+
+    def stop_and_return(self, comeback: Comeback) -> Iterator[Homeless]:
+        state, place = self._state, self._state.places[comeback.name]
+        # Files on the disk count as used, and the engine adds the size of the returning copy all the same.
+        # The rule disk_watermarks reports a node above the low watermark.
+        above = place.most_bytes is not None and place.used_bytes > place.most_bytes
+        used_bytes = None if comeback.emptied or comeback.wiped or above else place.used_bytes
+        last, replicas = self._stop(place)
+        self._change(place, comeback)
+        unsuited = {kin: _unsuited(state, kin, place) for kin in {copy.group.index.kin for copy in replicas}}
+        for copy in replicas:
+            objection = unsuited[copy.group.index.kin] or self._objection(copy, place, used_bytes)
+            target = place if objection is None else self._elsewhere(copy, place)
+            if target is not None:
+                _start(state, copy, target)
+            elif objection is not None:
+                yield Homeless(copy.group.index.name, copy.group.shard, replace(objection, node=place.name))
+        for copy in last:
+            _start(state, copy, place)
+
+    def _stop(self, place: Place) -> tuple[list[Copy], list[Copy]]:
+        """Unassign the node's copies. Return the last ones, which leave or are forced back, and the replicas."""
+        was_open, place.open = place.open, False
+        last: list[Copy] = []
+        replicas: list[Copy] = []
+        for copy in [one for one in place.copies if one.started and not _optional(one)]:
+            alone = copy.last
+            (last if alone else replicas).append(copy)
+            if copy.primary and not alone:
+                self._state.promote(copy.group)
+            self._state.put(copy, None)
+        place.open = was_open
+        return last, replicas
+
+    def _change(self, place: Place, comeback: Comeback) -> None:
+        if comeback.zone:
+            self._state.relocate(place, comeback.zone)
+        if comeback.address:
+            place.address = f"{comeback.address}:{place.address.rpartition(':')[2]}"
+        if comeback.wiped:
+            place.id = ""
+        if comeback.zone or comeback.address or comeback.wiped:
+            self._suited.clear()
+
+    def _elsewhere(self, copy: Copy, own: Place) -> Place | None:
+        state, kin = self._state, copy.group.index.kin
+        if kin not in self._suited:
+            self._suited[kin] = [one for one in state.places.values() if one.open and suits(state, kin, one)]
+        free = (one for one in self._suited[kin] if one is not own and same_shard(state, copy, one) is None)
+        return next((one for one in free if self._objection(copy, one, one.used_bytes) is None), None)
+
+    def _objection(self, copy: Copy, place: Place, used_bytes: int | None) -> Decision | None:
+        for name, decide in self._deciders.items():
+            if (why := decide(self._state, copy, place)) is not None:
+                return Decision(name, "NO", why)
+        why = None if used_bytes is None else _watermarks(self._state, copy, place, used_bytes)
+        return None if why is None else Decision("disk_threshold", "NO", why)
+
+
+def _unsuited(state: State, kin: Kin, place: Place) -> Decision | None:
+    said = ((decide.__name__, decide(state, kin, place)) for decide in (filter, data_tier))
+    return next((Decision(name, "NO", why) for name, why in said if why is not None), None)
+
+
+def _optional(copy: Copy) -> bool:
+    """Whether the engine may do without the copy, by `auto_expand_replicas`."""
+    bounds = copy.group.index.expands
+    return bounds is not None and copy.group.index.wanted - 1 > bounds[0]
+
+
+def _start(state: State, copy: Copy, place: Place) -> None:
+    state.put(copy, place)
+    copy.started = True
+
+
+def _watermarks(state: State, copy: Copy, place: Place, used_bytes: int) -> str | None:
+    """The engine's own limits: the low watermark without the copy, and the high one with it."""
+    if place.most_bytes is None or place.total_bytes is None or copy.group.index.kin.mounted:
+        return None
+    if used_bytes > place.most_bytes:
+        return "the disk is above the low watermark"
+    if not _size_is_known(copy, place):
+        return None
+    free = free_at_high(state.settings, place.total_bytes)
+    if free is None or used_bytes + copy.size_bytes <= place.total_bytes - free:
+        return None
+    return (
+        f"the disk would be above the high watermark: [{used_bytes}] bytes used and [{copy.size_bytes}] more, "
+        f"[{place.total_bytes - free}] allowed"
+    )
+
+
+def _size_is_known(copy: Copy, place: Place) -> bool:
+    """Whether the engine knows how large the unassigned replica is. Otherwise it counts nothing for it."""
+    opensearch, version = place.release
+    other_replica = any(one.started and not one.primary for one in copy.group.copies)
+    return other_replica or (not opensearch and version >= _SIZE_OF_PRIMARY)

@@ -1,0 +1,102 @@
+"""The rule that shard copies can return after a stop, and the remedies for those that cannot."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from itertools import islice
+
+from shardlift.model import ALLOCATION_ENABLE, AWARE_OF, ClusterSettings, EngineKind, Finding, Severity
+from shardlift.planning.allocation.limits import words
+from shardlift.planning.allocation.returning import Comeback, Homeless, homeless
+from shardlift.planning.allocation.state import build_state
+from shardlift.planning.remedies import remedy
+from shardlift.planning.rules.leftovers import foreign_excludes
+from shardlift.planning.rules.placement import zones_present
+from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.printed import named
+from shardlift.readable import some
+
+_EXCLUDE = "cluster.routing.allocation.exclude."
+_COPIES_MAX = 200
+_FINDINGS_MAX = 20
+# The remedy that lets a copy move also lets it return.
+_AS_FOR_MOVES = frozenset({"filter", "shards_limit", "enable", "data_tier"})
+
+
+def copies_can_return(rule_input: RuleInput) -> Iterator[Finding]:
+    """Each shard copy of a stopping node finds a place afterwards, on that node or on another one.
+
+    A green cluster can have copies that stay only because no other node takes them, for example after a shrink has
+    pinned an index. The rule asks filters, tiers, both `total_shards_per_node`, awareness, `allocation.enable`,
+    watermarks and versions. It only warns if patch releases differ, which newer engines accept. A running task waits up
+    to `SHARDLIFT_SAFETY_TIMEOUT_S`.
+    """
+    found = homeless_copies(rule_input)
+    by_cause: dict[tuple[str, str], list[Homeless]] = {}
+    remedies: dict[tuple[str, str], str] = {}
+    for one in found:
+        decider = one.objection.decider
+        if (one.index, decider) not in remedies:
+            remedies[one.index, decider] = way_to_return(rule_input, one.index, decider, one.objection.node or "") or ""
+        by_cause.setdefault((decider, remedies[one.index, decider]), []).append(one)
+    minors = {(node.engine, node.version.major, node.version.minor) for node in rule_input.seen.nodes}
+    for (decider, way), copies in islice(by_cause.items(), _FINDINGS_MAX):
+        count = f"{'at least ' if len(found) == _COPIES_MAX else ''}{len(copies)}"
+        objection = copies[0].objection
+        yield (warns if decider == "node_version" and len(minors) == 1 else blocks)(
+            some([f"{one.index}[{one.shard}] on {one.objection.node}" for one in copies]),
+            reason=f"{count} shard copies could not return after the stop of their node ({decider})",
+            evidence=f"{objection.node}: {objection.explanation}; no other node takes the copy",
+            remedy=way,
+        )
+
+
+def homeless_copies(rule_input: RuleInput) -> list[Homeless]:
+    """Return the first copies that would stay unassigned. Before a task, other rules report some of the causes."""
+    image = rule_input.image
+    seen = replace(rule_input.seen, settings=_afterwards(rule_input))
+    state = build_state(seen, (), (image.engine is EngineKind.OPENSEARCH, image.version))
+    unasked = []
+    if rule_input.node is None:
+        unasked.append("enable")  # see `allocation_enabled`
+        if any(finding.severity is Severity.BLOCK for finding in zones_present(rule_input)):
+            unasked.append("awareness")
+    return list(islice(homeless(state, _comebacks(rule_input), unasked), _COPIES_MAX))
+
+
+def way_to_return(rule_input: RuleInput, index: str, decider: str, node: str) -> str | None:
+    """Return the remedy if this decider keeps a replica of the index off the node. None if Shardlift knows none."""
+    if decider in _AS_FOR_MOVES:
+        return remedy(rule_input, index, decider)
+    aware_of = rule_input.seen.settings.effective(AWARE_OF)
+    return {
+        "awareness": f"add a data node with another value of {aware_of} than {named(node)}",
+        "disk_threshold": f"free disk space on {named(node)}, or add a data node",
+        "node_version": "finish the upgrade first, because a replica never goes to an older node than its primary",
+    }.get(decider)
+
+
+def _comebacks(rule_input: RuleInput) -> Iterator[Comeback]:
+    if (plan := rule_input.node_plan) is not None:
+        address = plan.host.address if plan.host else ""
+        yield Comeback(plan.name, plan.drained, plan.fresh_data, plan.to_zone or "", address)
+        return
+    for node in rule_input.to_stop:
+        host, zone = rule_input.new_hosts.get(node.name), rule_input.to_zones.get(node.name, "")
+        yield Comeback(node.name, rule_input.strategy.empties, rule_input.wipes, zone, host.address if host else "")
+
+
+def _afterwards(rule_input: RuleInput) -> ClusterSettings:
+    """Return the settings without the task's own, and before a task without what `no_leftover_excludes` reports."""
+    leftovers = {one.key: one.words for one in foreign_excludes(rule_input)} if rule_input.node is None else {}
+    settings, layers = rule_input.seen.settings, []
+    for layer in (settings.persistent, settings.transient, settings.defaults):
+        kept = dict(layer)
+        for key in [key for key in layer if key.startswith(_EXCLUDE)]:
+            gone = {*rule_input.own_tokens, *leftovers.get(key, ())}
+            kept[key] = ",".join(word for word in words(layer[key]) if word not in gone)
+        if rule_input.holds_replicas:
+            kept.pop(ALLOCATION_ENABLE, None)
+        layers.append(kept)
+    return ClusterSettings(*layers)
