@@ -31,8 +31,14 @@ def images_with_reindex(home: Path, reference: str) -> Path:
     """Return a folder of images with this one, as its full distribution has it: with `_reindex`."""
     images = linked_images(home, reference)
     image = Catalogue(images).find(reference)
-    engine, version = str(image.engine), str(image.version)
-    module = ImageStore(images).engine_path(image.id) / "modules" / "reindex"
+    add_reindex(ImageStore(images).engine_path(image.id), reference)
+    return images
+
+
+def add_reindex(folder: Path, reference: str) -> None:
+    """Install the module into an unpacked engine."""
+    engine, version = reference.split(":")
+    module = folder / "modules" / "reindex"
     module.mkdir()
     context = MavenContext(repo_cache=Path(tempfile.gettempdir()) / f"shardlift-test-maven-{os.getuid()}")
     own = (
@@ -47,11 +53,10 @@ def images_with_reindex(home: Path, reference: str) -> Path:
         "description": "reindex",
         "name": "reindex",
         "version": version,
-        "classname": _CLASSES[image.engine],
+        "classname": _CLASSES[EngineKind(engine)],
         "java.version": "1.8",
         f"{engine}.version": version,
     }
     (module / "plugin-descriptor.properties").write_text("".join(f"{key}={value}\n" for key, value in lines.items()))
     for path in (module, *module.iterdir()):
         path.chmod(0o755 if path.is_dir() else 0o644)
-    return images

@@ -18,7 +18,7 @@ import tempfile
 import time
 import warnings
 import zipfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -287,10 +287,16 @@ def _wait(cluster: SecuredCluster, path: str) -> None:
 
 
 @contextmanager
-def secured_cluster(reference: str, *, count: int = 3, upgrades: bool = False) -> Iterator[SecuredCluster]:
+def secured_cluster(
+    reference: str,
+    *,
+    count: int = 3,
+    upgrades: bool = False,
+    before_start: Callable[[SecuredNode], None] = lambda _node: None,
+) -> Iterator[SecuredCluster]:
     """Boot the cluster, with the users ADMIN and LOGIN. In the end, its processes and files are gone.
 
-    `upgrades`: LOGIN may upgrade it, and not only read.
+    `upgrades`: LOGIN may upgrade it, and not only read. `before_start`: may change the files of each node.
     """
     needs.root()  # the nodes run as another user
     folder = Path(tempfile.mkdtemp(prefix="shardlift-secured-"))
@@ -307,6 +313,7 @@ def secured_cluster(reference: str, *, count: int = 3, upgrades: bool = False) -
             cluster.nodes.append(SecuredNode(name, address, folder / name))
         for node in cluster.nodes:
             _configure(node, engine, names, addresses, upgrades=upgrades)
+            before_start(node)
             subprocess.run(["chown", "-R", f"{_USER}:nogroup", node.home], check=True)
             start(node)
         if reference.startswith("opensearch"):

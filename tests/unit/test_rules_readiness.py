@@ -302,3 +302,16 @@ def test_settings_that_plugins_have_stored_are_announced_before_the_first_node(k
     (finding,) = check_plan(rule_input(settings=ClusterSettings(persistent={key: "-1"})))
     assert (finding.rule, finding.severity) == ("no_archived_settings", Severity.WARN)
     assert finding.remedy == f'before the upgrade, PUT _cluster/settings {{"persistent": {{"{key}": null}}}}'
+
+
+@pytest.mark.parametrize(("hours", "found"), [(-1, ["warn"]), (2, ["warn"]), (720, [])])
+def test_a_certificate_at_a_url_that_expires_soon(hours: int, found: list[str]) -> None:
+    end = seen().at + timedelta(hours=hours)
+    findings = check_plan(rule_input(readiness=Readiness(served={"https://a": end, "https://b": end})))
+    assert [str(one.severity) for one in findings] == found
+    assert all("https://a" in one.evidence and "https://b" in one.evidence for one in findings)
+
+
+def test_a_certificate_that_the_engine_lists_too_is_reported_once() -> None:
+    end = seen().at + timedelta(days=3)
+    assert len(check_plan(rule_input(readiness=Readiness(expiry={"http.p12": end}, served={"https://a": end})))) == 1

@@ -79,6 +79,8 @@ _STATS_FIELDS = (
     "thread_pool.write.rejected",
     "indices.search.query_total",
     "indices.search.query_time_in_millis",
+    "indices.search.*_current",
+    "indices.search.open_contexts",
     "indices.indexing.index_total",
     "indices.indexing.index_time_in_millis",
 )
@@ -91,6 +93,7 @@ def _fields(prefix: str, names: tuple[str, ...]) -> str:
 
 
 ROOT = Call("GET", "/")
+ALIVE = Call("GET", "/_cluster/health", {"local": "true", "timeout": "0s"})
 ELECTED = Call("GET", "/_cluster/state/master_node,nodes", {"filter_path": "master_node,nodes.*.name"}, master=True)
 MEMBERS = Call(
     "GET",

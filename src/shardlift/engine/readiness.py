@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from datetime import datetime
 from typing import Any, Protocol, TypeVar
 
-from shardlift.engine.calls import Call
+from shardlift.engine.calls import STATS, Call
 from shardlift.engine.parse import flat_value
 from shardlift.errors import EngineError
 from shardlift.model import Deprecation, EngineKind, HostSeen, NodeSeen, Readiness, TemplateSeen
@@ -81,6 +81,30 @@ async def read_readiness(ask: Ask, nodes: tuple[NodeSeen, ...], known: tuple[Tem
         agents=agents or frozenset(),
         unread=unread,
     )
+
+
+async def lasting_searches(ask: Ask, nodes: tuple[NodeSeen, ...], stats: Json) -> dict[str, int]:
+    """Return how many contexts of scrolls and points in time each node has, by name. `stats`: of a moment ago.
+
+    Elasticsearch counts points in time only among all contexts, of which most last milliseconds. So we look twice.
+    """
+    first = open_searches(stats)
+    again = await ask(STATS, open_searches) if first else {}
+    counts = {node.name: min(first.get(node.id, 0), again.get(node.id, 0)) for node in nodes}
+    return {name: count for name, count in counts.items() if count}
+
+
+def open_searches(stats: Json) -> dict[str, int]:
+    """Return the search contexts on which no search works now, by node id. Omits nodes without any."""
+    found = {}
+    for node_id, node in stats.get("nodes", {}).items():
+        search = node.get("indices", {}).get("search", {})
+        scrolls = search.get("scroll_current", 0)
+        working = search.get("query_current", 0) + search.get("fetch_current", 0)
+        points = search.get("point_in_time_current", max(0, search.get("open_contexts", 0) - scrolls - working))
+        if scrolls + points:
+            found[node_id] = scrolls + points
+    return found
 
 
 def templates(state: Json) -> tuple[TemplateSeen, ...]:

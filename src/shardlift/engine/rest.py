@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any, Self, TypeVar
 
@@ -16,7 +17,7 @@ from shardlift.engine.access import cluster_name, tls_context
 from shardlift.engine.calls import Call
 from shardlift.engine.indices import RestIndices
 from shardlift.engine.protocol import Engine
-from shardlift.engine.readiness import read_readiness, templates
+from shardlift.engine.readiness import lasting_searches, read_readiness, templates
 from shardlift.engine.snapshots import RestSnapshots
 from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError, SameNameError
@@ -101,7 +102,12 @@ class RestEngine(RestSnapshots, Engine):
         dangling = await self._dangling(nodes)
         ready = None
         if readiness:
-            ready = await read_readiness(self._ask, nodes, _read(state_call, templates, metadata))
+            ready, served, searches = await asyncio.gather(
+                read_readiness(self._ask, nodes, _read(state_call, templates, metadata)),
+                self._transport.certificates(),
+                self._or_none(lasting_searches(self._ask, nodes, stats)),
+            )
+            ready = replace(ready, served=served, open_searches=searches or {})
             settings = parse.with_masters_file(
                 settings, next((one.settings for one in ready.hosts if one.node == elected), {})
             )
@@ -333,19 +339,20 @@ async def reachable(access: Access, urls: Mapping[str, str]) -> frozenset[str]:
     """Return the nodes that answer at their own URL with this login. `urls`: the URL of each node, by its name."""
     tls = await asyncio.to_thread(tls_context, access)
     transport = Transport(urls, request_timeout_s=_OWN_URL_S, authorization=access.authorization, tls=tls)
-
-    async def answers(name: str) -> bool:
-        try:
-            body = await transport.ask_node(name, calls.OWN_NAME, timeout_s=_OWN_URL_S)
-            return [node["name"] for node in body["nodes"].values()] == [name]
-        except (EngineError, LookupError, TypeError, AttributeError):
-            return False
-
     try:
-        found = await asyncio.gather(*map(answers, urls))
+        found = await asyncio.gather(*(answers_as(transport, name) for name in urls))
     finally:
         await transport.close()
     return frozenset(name for name, answer in zip(urls, found, strict=True) if answer)
+
+
+async def answers_as(transport: Transport, name: str) -> bool:
+    """Return whether the node of this name answers at the URL that the transport has for it."""
+    try:
+        body = await transport.ask_node(name, calls.OWN_NAME, timeout_s=_OWN_URL_S)
+        return [node["name"] for node in body["nodes"].values()] == [name]
+    except (EngineError, LookupError, TypeError, AttributeError):
+        return False
 
 
 async def enter(access: Access) -> tuple[RestEngine, str]:

@@ -18,6 +18,7 @@ import errno
 import json
 import re
 from collections.abc import Iterator, Mapping
+from datetime import datetime
 from http import HTTPStatus
 from ssl import SSLContext
 from typing import Any, TypeGuard
@@ -26,7 +27,8 @@ from urllib.parse import urlencode
 import aiohttp
 from yarl import URL
 
-from shardlift.engine.calls import Call, CallError
+from shardlift.engine.calls import ALIVE, Call, CallError
+from shardlift.engine.handshake import served_until
 from shardlift.engine.identity import Identity
 from shardlift.errors import EngineError, may_pass
 from shardlift.printed import printable
@@ -79,7 +81,7 @@ class Transport:
         """Return the JSON of the answer. Raises EngineError with the call and the answer of each node."""
         if call.wait_s:
             # Find a living node by a short call, so that we do not wait for a dead host as long as for a long poll.
-            await self.ask(Call("GET", "/_cluster/health", {"local": "true", "timeout": "0s"}))
+            await self.ask(ALIVE)
         return await _Attempt(self, call).run()
 
     async def ask_node(self, name: str, call: Call, *, timeout_s: float) -> Json:
@@ -140,6 +142,10 @@ class Transport:
                     body.clear()
                     raise TooLargeError
             return answer.status, answer.headers.get("Location", ""), body.decode("utf-8", "surrogatepass")
+
+    async def certificates(self) -> dict[str, datetime]:
+        """Return until when the certificate at each HTTPS URL is valid."""
+        return await served_until(self._urls.values(), self._tls)
 
     def order(self) -> tuple[str, ...]:
         """Return all nodes, first the one that answered last."""

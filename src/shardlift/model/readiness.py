@@ -58,6 +58,8 @@ class Readiness:
 
     `old_security`: whether the security plugin's documents have the format that OpenSearch 3 does not read.
     `agents`: the programs that have called the node that answered, such as `Filebeat/7.17.0`.
+    `served`: until when the certificate at each URL is valid; it may be that of a proxy.
+    `open_searches`: the contexts of scrolls and points in time on each node that has any, one for each shard.
     """
 
     templates: tuple[TemplateSeen, ...] = ()
@@ -67,3 +69,5 @@ class Readiness:
     old_security: bool | None = None
     agents: frozenset[str] = frozenset()
     unread: Mapping[str, str] = field(default_factory=dict)
+    served: Mapping[str, datetime] = field(default_factory=dict)
+    open_searches: Mapping[str, int] = field(default_factory=dict)

@@ -131,6 +131,23 @@ def no_running_work(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+def no_open_searches(rule_input: RuleInput) -> Iterator[Finding]:
+    """Warns if a node that stops has open scrolls or points in time.
+
+    They live in its memory. After the stop, the next page can come as an ordinary answer that lacks shards. For
+    Elasticsearch, very many searches at once can look the same.
+    """
+    ready = rule_input.seen.readiness
+    held = {} if ready is None else ready.open_searches
+    names = [node.name for node in rule_input.to_stop if node.name in held]
+    if names:
+        yield warns(
+            reason="scrolls or points in time are open; they end with their node, and an export can miss documents",
+            evidence=f"open search contexts: {some([f'{held[name]} on {name}' for name in names])}",
+            remedy="let exports end first; afterwards, repeat each one that does not check `_shards.failed`",
+        )
+
+
 def load_low(rule_input: RuleInput) -> Iterator[Finding]:
     """With `--load-check`: each node is below the load limits of CSS.
 

@@ -315,10 +315,11 @@ def jvm_options_fit(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def certificates_valid(rule_input: RuleInput) -> Iterator[Finding]:
-    """The certificates of the node that answered are valid for 14 more days.
+    """The certificates of the node that answered, and those at all URLs of the cluster, are valid for 14 more days.
 
     A running node keeps its connections, but cannot rejoin with an expired certificate. The rule warns, and blocks an
-    upgrade from one day before the end. Only Elasticsearch lists certificates; check those of the other nodes yourself.
+    upgrade from one day before the end. About a URL it only warns, because a proxy may answer there. Only Elasticsearch
+    lists the certificates between its nodes; check those of OpenSearch and of the other nodes yourself.
     """
     ready, at = rule_input.seen.readiness, rule_input.seen.at
     if ready is None:
@@ -331,6 +332,14 @@ def certificates_valid(rule_input: RuleInput) -> Iterator[Finding]:
                 evidence=f"{path} is valid until {end:%Y-%m-%d %H:%M} UTC",
                 remedy="renew the certificates of all nodes; GET _ssl/certificates shows those of one node",
             )
+    listed = set(ready.expiry.values())
+    for end in sorted({end for end in ready.served.values() if end - at < _EXPIRES_SOON} - listed):
+        urls = sorted(url for url, its_end in ready.served.items() if its_end == end)
+        yield warns(
+            reason="a certificate expires; then clients and Shardlift refuse it, and a node that has it cannot rejoin",
+            evidence=f"the certificate at {some(urls)} is valid until {end:%Y-%m-%d %H:%M} UTC",
+            remedy="renew it first, and look at the certificates that the nodes use among themselves",
+        )
 
 
 def others_in_order(rule_input: RuleInput) -> Iterator[Finding]:

@@ -1,0 +1,56 @@
+"""When the certificates end that the URLs of a cluster present. OpenSearch tells that only to an administrator."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Iterable
+from contextlib import suppress
+from datetime import datetime
+from urllib.parse import urlsplit
+
+from cryptography import x509
+
+_AT_ONCE = 20
+_ONE_S, _ALL_S = 3.0, 10.0
+
+
+async def served_until(urls: Iterable[str], tls: ssl.SSLContext | None) -> dict[str, datetime]:
+    """Return the end of each certificate, by URL. Omits plain HTTP, and servers that do not answer in time.
+
+    This sends nothing after the handshake, and so no login.
+    """
+    left = (url for url in urls if url.startswith("https:"))
+    found: dict[str, datetime] = {}
+
+    async def work() -> None:
+        for url in left:
+            with suppress(OSError, ValueError):
+                async with asyncio.timeout(_ONE_S):
+                    found[url] = x509.load_der_x509_certificate(await _served(url, tls)).not_valid_after_utc
+
+    if tls is not None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_ALL_S):
+                await asyncio.gather(*(work() for _ in range(_AT_ONCE)))
+    return found
+
+
+async def _served(url: str, tls: ssl.SSLContext | None) -> bytes:
+    """Try `tls` first, because a server may want its client certificate. But it refuses an expired certificate."""
+    try:
+        return await _handshake(url, tls)
+    except ssl.SSLCertVerificationError:
+        curious = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        curious.check_hostname, curious.verify_mode = False, ssl.CERT_NONE
+        return await _handshake(url, curious)
+
+
+async def _handshake(url: str, tls: ssl.SSLContext | None) -> bytes:
+    parts = urlsplit(url)
+    loop = asyncio.get_running_loop()
+    connection, _ = await loop.create_connection(asyncio.Protocol, parts.hostname or "", parts.port or 443, ssl=tls)
+    try:
+        return bytes(connection.get_extra_info("ssl_object").getpeercert(binary_form=True))
+    finally:
+        connection.abort()
