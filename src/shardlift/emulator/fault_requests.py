@@ -137,7 +137,7 @@ class Faults:
                 f"{cluster.name} runs on real nodes, but only simulated clusters can have faults",
                 field="cluster",
                 value=cluster.id,
-                remedy="create a simulated one with `shardlift cluster create NAME --driver sim`",
+                remedy="create a simulated one with `shardlift cluster create NAME --driver sim --image IMAGE`",
             )
         return clusters.get(cluster.id)
 

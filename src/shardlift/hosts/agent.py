@@ -94,11 +94,11 @@ class HostAgent(MoveAgent):
 
     async def inspect(self, unit: str) -> HostReport:
         """Return what an upgrade would meet. Refreshes the host's package index, and changes nothing else."""
-        return _report(Answer(await self._call("inspect", unit, timeout_s=300)))
+        return _report(Answer(await self._call("inspect", unit, timeout_s=300)), unit)
 
     async def startable(self, unit: str) -> HostReport:
         """Return only what the next start would meet. Asks no package source, and changes nothing."""
-        return _report(Answer(await self._call("startable", unit)))
+        return _report(Answer(await self._call("startable", unit)), unit)
 
     async def installed(self, unit: str) -> Installed:
         return _installed(Answer(await self._call("installed", unit)))
@@ -258,13 +258,14 @@ def _archive(files: Mapping[str, bytes]) -> bytes:
     return made.getvalue()
 
 
-def _report(answer: Answer) -> HostReport:
+def _report(answer: Answer, unit: str) -> HostReport:
     load, enabled = answer.row("unit_file", 2)
     java, java_version = answer.row("java", 2)
     named_by, secret, state, certain = answer.row("password", 4)
     problem = answer.text("source")
     ahead_s = (number(answer.text("clock")) or time.time()) - time.time()
     return HostReport(
+        unit=unit,
         installed=_installed(answer),
         masked=load == "masked",
         enabled=enabled.startswith("enabled"),

@@ -57,9 +57,10 @@ class NodeUser:
         """Raise DriverError if the user cannot reach `path`. It names the first folder that the user cannot enter."""
         blocked = self.blocked_at(path)
         if blocked is not None:
+            verb, right = ("enter", "o+x") if blocked.is_dir() else ("read", "o+rX")
             raise DriverError(
-                f"the user {self.name} cannot reach {what} {path}: it may not enter {blocked}",
-                remedy=f"run `{command('chmod o+x {}', blocked)}`, or move SHARDLIFT_HOME, or set "
+                f"the user {self.name} cannot reach {what} {path}: it may not {verb} {blocked}",
+                remedy=f"run `{command('chmod {} {}', right, blocked)}`, or move SHARDLIFT_HOME, or set "
                 "SHARDLIFT_NODE_USER to another user",
             )
 

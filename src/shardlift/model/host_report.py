@@ -101,3 +101,4 @@ class HostReport:
     transport_certificates: tuple[str, ...] = ()
     scripted: bool = False
     unasked: str = ""
+    unit: str = ""

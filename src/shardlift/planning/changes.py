@@ -5,7 +5,8 @@ In a remedy, "or" separates the ways out. A way that destroys something comes la
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
 from urllib.parse import quote
 
 from shardlift.model import ClusterSettings, IndexSeen
@@ -43,16 +44,28 @@ def lifted(settings: ClusterSettings, neutral: Mapping[str, str | int]) -> dict[
     return layers
 
 
-def change_indices(names: Sequence[str], values: Mapping[str, str | int | None]) -> str:
-    """Return one request for all these indices, or for as many as fit into one. None removes a setting."""
-    count, length = 0, 0
+def each_change(names: Sequence[str], values: Mapping[str, str | int | None]) -> Iterator[str]:
+    """Yield the fewest requests that change all these indices. None removes a setting."""
+    part: list[str] = []
+    length = 0
     for name in names:
-        length += len(quote(name, safe="", errors="surrogatepass")) + 1
-        if length > _PATH_MAX:
-            break
-        count += 1
-    line = request("PUT " + ",".join(["{}"] * count) + "/_settings", *names[:count], body=dict(values))
-    return line if count == len(names) else f"{line} (the next check has the request for the other indices)"
+        more = len(quote(name, safe="", errors="surrogatepass")) + 1
+        if part and length + more > _PATH_MAX:
+            yield _change(part, values)
+            part, length = [], 0
+        part.append(name)
+        length += more
+    yield _change(part, values)
+
+
+def _change(names: Sequence[str], values: Mapping[str, str | int | None]) -> str:
+    return request("PUT " + ",".join(["{}"] * len(names)) + "/_settings", *names, body=dict(values))
+
+
+def change_indices(names: Sequence[str], values: Mapping[str, str | int | None]) -> str:
+    """Return one request for all these indices, or for as many as fit into one."""
+    first, *others = islice(each_change(names, values), 2)
+    return f"{first} (the next check has the request for the other indices)" if others else first
 
 
 def keep_replicas(index: IndexSeen, replicas: int) -> str:

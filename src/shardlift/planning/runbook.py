@@ -7,11 +7,12 @@ from dataclasses import dataclass
 
 from shardlift.model import ALLOCATION_ENABLE, EXCLUDE_ID, EXCLUDE_NAME, REBALANCE, RECOVERIES, NodePlan, Plan
 from shardlift.planning.by_hand import instruction, new_source, upgrade_commands
+from shardlift.planning.changes import each_change
 from shardlift.planning.rules.rule_input import RuleInput, put_settings
-from shardlift.planning.safety import last_copies
 from shardlift.printed import named, request
 
 _RETURNING, _REBUILT = 64, 8
+_INDEX_EXCLUDE = "index.routing.allocation.exclude._id"
 _GREEN = "GET _cluster/health is green, or yellow only because new replicas wait for the next upgraded node"
 
 
@@ -64,7 +65,7 @@ def _actions(rule_input: RuleInput, plan: Plan) -> Iterator[Action]:
     if (at_once := recoveries_at_once(plan)) is not None:
         held[RECOVERIES] = at_once
     for key, value in held.items():
-        yield _put("", key, value)
+        yield _put(rule_input, "", key, value)
     paused = False
     for node in plan.nodes:
         yield from _upgrade(rule_input, plan, node, paused=paused)
@@ -72,7 +73,7 @@ def _actions(rule_input: RuleInput, plan: Plan) -> Iterator[Action]:
     if paused:
         yield from _upgrade_modes(rule_input, "", on=False)
     for key in reversed(held):
-        yield _put("", key, rule_input.seen.settings.persistent.get(key))
+        yield _restore(rule_input, "", key)
 
 
 def _upgrade_modes(rule_input: RuleInput, name: str, *, on: bool) -> Iterator[Action]:
@@ -87,12 +88,12 @@ def _upgrade(rule_input: RuleInput, plan: Plan, node: NodePlan, *, paused: bool)
     excluded: list[str] = []
     if node.canary:  # by name, because the node may have another id when it comes back
         excluded.append(EXCLUDE_NAME)
-        yield _put(name, EXCLUDE_NAME, name)
+        yield _put(rule_input, name, EXCLUDE_NAME, name)
     if node.drained and member is not None:
         excluded.append(EXCLUDE_ID)
-        yield _put(name, EXCLUDE_ID, member.id, until=f"GET _cat/shards lists no copy on {named(name)}")
-    elif node.moves_last_copies:
-        yield from _move_last_copies(rule_input, name)
+        yield _put(rule_input, name, EXCLUDE_ID, member.id, until=f"GET _cat/shards lists no copy on {named(name)}")
+    elif node.moves_last_copies and member is not None:
+        yield from _move_last_copies(rule_input, name, member.id)
     if seen.elected == name:
         yield Action(
             name,
@@ -109,7 +110,7 @@ def _upgrade(rule_input: RuleInput, plan: Plan, node: NodePlan, *, paused: bool)
     if not paused:
         yield from _upgrade_modes(rule_input, name, on=True)
     if plan.strategy.keeps_data:
-        yield _put(name, ALLOCATION_ENABLE, "primaries")
+        yield _put(rule_input, name, ALLOCATION_ENABLE, "primaries")
         yield Action(name, "cluster", "POST _flush")
     host = upgrade_commands(member, image) or instruction(member, image)
     yield Action(name, name, host, f"GET _cat/nodes?h=name,version shows {named(name)} with {image.version}")
@@ -119,30 +120,49 @@ def _upgrade(rule_input: RuleInput, plan: Plan, node: NodePlan, *, paused: bool)
 def _rejoin(rule_input: RuleInput, plan: Plan, node: NodePlan, excluded: list[str]) -> Iterator[Action]:
     name = node.name
     if plan.strategy.keeps_data:
-        yield _put(name, ALLOCATION_ENABLE, None, until="" if node.canary else _GREEN)
+        yield _restore(rule_input, name, ALLOCATION_ENABLE, until="" if node.canary else _GREEN)
+    if node.moves_last_copies and not node.drained:
+        for before, names in _single(rule_input).items():
+            yield from (Action(name, "cluster", one) for one in each_change(names, {_INDEX_EXCLUDE: before}))
     if node.canary:
         yield from _upgrade_modes(rule_input, name, on=False)
         yield Action(
             name, "you", f"check that {named(name)} works; it has no shard copies yet", "an operator approves it"
         )
     for key in reversed(excluded):
-        yield _put(name, key, None, until=_GREEN if key == excluded[0] else "")
+        yield _restore(rule_input, name, key, until=_GREEN if key == excluded[0] else "")
     if rule_input.cluster.traffic_hook is not None:
         yield Action(name, "load balancer", f"add {named(name)}")
 
 
-def _move_last_copies(rule_input: RuleInput, name: str) -> Iterator[Action]:
-    seen = rule_input.seen
-    copies = [copy for shard in {copy.group for copy in seen.copies_on(name)} for copy in seen.groups[shard]]
-    for index, shard in sorted(last_copies(copies, {name})):
-        move = {"move": {"index": index, "shard": shard, "from_node": name, "to_node": "ANOTHER NODE"}}
-        yield Action(
-            name,
-            "cluster",
-            request("POST _cluster/reroute", body={"commands": [move]}),
-            f"{request('GET _cat/shards/{}', index)} lists it elsewhere",
-        )
+def _move_last_copies(rule_input: RuleInput, name: str, node_id: str) -> Iterator[Action]:
+    """A filter and no list of moves: nobody knows yet where the copies will be when the turn of this node comes."""
+    for before, names in _single(rule_input).items():
+        until = f"GET _cat/shards lists no copy of these indices on {named(name)}"
+        for one in each_change(names, {_INDEX_EXCLUDE: f"{before},{node_id}" if before else node_id}):
+            yield Action(name, "cluster", one, until)
 
 
-def _put(node: str, key: str, value: str | int | None, *, until: str = "") -> Action:
-    return Action(node, "cluster", put_settings("persistent", key, value), until)
+def _single(rule_input: RuleInput) -> dict[str | None, list[str]]:
+    """Return the indices that have a shard with only one started copy, by the ids that they exclude already."""
+    groups = rule_input.seen.groups
+    names = {index for (index, _), copies in groups.items() if sum(copy.serving for copy in copies) == 1}
+    found: dict[str | None, list[str]] = {}
+    for index in rule_input.seen.indices:
+        if index.name in names:
+            found.setdefault(index.settings.get(_INDEX_EXCLUDE), []).append(index.name)
+    return found
+
+
+def _put(rule_input: RuleInput, node: str, key: str, value: str | int, *, until: str = "") -> Action:
+    return Action(node, "cluster", put_settings(_layer(rule_input, key), key, value), until)
+
+
+def _restore(rule_input: RuleInput, node: str, key: str, *, until: str = "") -> Action:
+    layer = _layer(rule_input, key)
+    return Action(node, "cluster", put_settings(layer, key, rule_input.seen.settings.layer(layer).get(key)), until)
+
+
+def _layer(rule_input: RuleInput, key: str) -> str:
+    """A transient value would hide a persistent one."""
+    return "transient" if key in rule_input.seen.settings.transient else "persistent"

@@ -21,6 +21,7 @@ import structlog
 
 from shardlift.errors import ShardliftError
 from shardlift.home import PRIVATE_FILE
+from shardlift.printed import command
 from shardlift.server.notices import post_signed
 from shardlift.service.service import Service
 from shardlift.store.audit import AuditRow
@@ -113,8 +114,11 @@ def _append(path: Path, text: bytes) -> None:
     folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | flags)
     try:
         found = os.fstat(folder)
-        if found.st_uid not in {0, os.geteuid()} or found.st_mode & _OTHERS_WRITE:
-            raise PermissionError(f"other users can write to {path.parent}: `chmod go-w` it, or name another folder")
+        if found.st_uid not in {0, os.geteuid()}:
+            raise PermissionError(f"other users can write to {path.parent}, because one owns it: name another folder")
+        if found.st_mode & _OTHERS_WRITE:
+            close = command("chmod go-w {}", path.parent)
+            raise PermissionError(f"other users can write to {path.parent}: run `{close}`, or name another folder")
         file = os.open(path.name, os.O_RDWR | os.O_APPEND | os.O_CREAT | flags, PRIVATE_FILE, dir_fd=folder)
     finally:
         os.close(folder)

@@ -22,7 +22,7 @@ kill_engine() { # the stop comes first, or Restart= would start the engine again
 
 start() {
     describe_folders
-    test "$load" != masked || fail "$unit is masked" "run: systemctl unmask $unit"
+    test "$load" != masked || fail "$unit is masked" "run: systemctl unmask $unit && systemctl unmask --runtime $unit"
     need_complete
     guard_off
     resume_analyzer

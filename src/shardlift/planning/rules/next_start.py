@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from shardlift.model import EngineKind, Finding, HostReport, TaskKind
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.printed import command
 from shardlift.readable import some
 
 _CERTIFICATE_S = 14 * 86_400
@@ -50,7 +51,8 @@ def _password_found(name: str, host: HostReport, rule_input: RuleInput) -> Itera
     """Yield why the unit would not find the password. The vendors' units open its file even if nothing needs it."""
     source, needed = host.password, host.keystore == "password"
     variable = f"{'OPENSEARCH' if rule_input.image.engine is EngineKind.OPENSEARCH else 'ES'}_KEYSTORE_PASSPHRASE_FILE"
-    in_unit = f"name a file with the password in the unit: `systemctl edit`, then [Service] Environment={variable}=FILE"
+    edit = command("sudo systemctl edit {}", host.unit or "UNIT")
+    in_unit = f"name a file with the password in the unit: `{edit}`, then [Service] Environment={variable}=FILE"
     forgotten = rule_input.reboots and source.named_by == "manager"
     certain = source.certain and not host.scripted
     report, outcome = (blocks, "cannot") if certain else (warns, "may not")
@@ -88,19 +90,23 @@ def _password_found(name: str, host: HostReport, rule_input: RuleInput) -> Itera
 def host_quiet(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
     """Yield what could keep the node from coming back. Shardlift copes with the rest."""
     now_s, upgrades = rule_input.seen.at.timestamp(), rule_input.kind is TaskKind.UPGRADING
+    unit = host.unit or "UNIT"
+    # Each removes only its own kind of mask. A masked unit cannot be enabled.
+    unmask = command("sudo systemctl unmask {} && sudo systemctl unmask --runtime {}", unit, unit)
+    enable = command("sudo systemctl enable {}", unit)
     if host.masked and not upgrades:
         yield (warns if host.scripted else blocks)(
             name,
             reason="systemd would not start the engine again",
             evidence="its unit is masked",
-            remedy="run `systemctl unmask` on the host",
+            remedy=f"run `{unmask}` on the host",
         )
     elif host.masked or not host.enabled:
         yield warns(
             name,
             reason="systemd would not start the engine after a reboot",
             evidence="its unit is masked" if host.masked else "its unit is disabled",
-            remedy="run `systemctl enable` on the host, unless this is intended",
+            remedy=f"run `{' && '.join([unmask] * host.masked + [enable])}` on the host, unless this is intended",
         )
     if host.interferes:
         yield warns(
