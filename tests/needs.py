@@ -75,6 +75,7 @@ go = Program("Go", "golang-go", _on_path("go"))
 haproxy = Program("HAProxy", "haproxy", _on_path("haproxy"))
 libatomic = Program("libatomic for Playwright", "libatomic1", _find_libatomic)
 node = Program("Node.js", "nodejs npm", lambda: _on_path("npm")() and _on_path("node")())
+openssl = Program("OpenSSL", "openssl", _on_path("openssl"))
 postgresql = Program("PostgreSQL", "postgresql", _find_postgresql)
 ssh = Program("OpenSSH's client", "openssh-client", _on_path("ssh-agent"))
 _browser = Program("Chromium", "chromium fonts-dejavu-core", _on_path("chromium", "chromium-browser", "google-chrome"))
@@ -116,6 +117,7 @@ _PROGRAMS = {
     "chromium": (libatomic, _browser),
     "git": (git,),
     "haproxy": (haproxy,),
+    "openssl": (openssl,),
     "postgresql": (postgresql,),
     "ssh": (ssh,),
 }

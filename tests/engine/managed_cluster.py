@@ -6,7 +6,6 @@ import asyncio
 import base64
 import json
 import random
-import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -25,6 +24,7 @@ from shardlift.service.requests import CheckReport, UpgradeRequest
 from shardlift.service.service import Service
 from shardlift.settings import Settings
 from tests.engine.cluster import RealCluster, runner_of, say
+from tests.remedies.reading import Ask, ways
 
 T = TypeVar("T")
 
@@ -36,12 +36,11 @@ _STABLE = (
 )
 
 
-def request_in(remedy: str) -> tuple[str, str, Any]:
-    """Return method, path and body of the first complete request in a remedy. There must be one."""
-    for found in re.finditer(r"\b(PUT|POST|DELETE) ([\w.*/?=&-]*_[\w.*/?=&-]*)( (?=\{))?", remedy):
-        body = json.JSONDecoder().raw_decode(remedy, found.end())[0] if found[3] else None
-        return found[1], f"/{found[2]}", body
-    raise AssertionError(f"no request in the remedy: {remedy}")
+def request_in(remedy: str) -> Ask:
+    """Return method, path and body of the first request in a remedy that changes something. There must be one."""
+    changes = [ask for way in ways(remedy) for ask in way.requests if ask[0] != "GET"]
+    assert changes, f"no request in the remedy: {remedy}"
+    return changes[0]
 
 
 @dataclass

@@ -15,6 +15,7 @@ from shardlift.errors import DriverError, ShardliftError
 from shardlift.home import prepare_home
 from tests.attacks import SECRET, TRAPS, Outside, locked, outside, plant, release
 from tests.driver_fakes import FakeHost, open_home
+from tests.remedies.reading import commands
 
 pytestmark = pytest.mark.needs("root")
 
@@ -123,8 +124,10 @@ async def test_folders_nested_without_end_are_deleted_or_an_error_with_a_remedy(
             deep = inner
         os.close(deep)
         said = await done(host, "delete")
-        assert "`rm -rf /" in said or not (host.root / "data").exists(), said
-        await asyncio.to_thread(subprocess.run, ["rm", "-rf", host.root / "data"], check=True)
+        for line in commands(said):
+            assert line.startswith(f"rm -rf {host.root.parent}")
+            await asyncio.to_thread(subprocess.run, ["/bin/sh", "-ec", line], check=True)
+        assert not (host.root / "data").exists(), said
 
 
 async def test_a_configuration_without_end_is_an_error_with_a_remedy() -> None:

@@ -17,6 +17,7 @@ from shardlift.hosts.protocol import Host, HostUnreachableError
 from shardlift.hosts.ssh import SshHosts
 from shardlift.model import SshLogin
 from tests import needs
+from tests.remedies.reading import commands
 from tests.ssh_machine import PASSWORD, Machine
 
 TIME_S = 60.0
@@ -164,6 +165,10 @@ async def test_unknown_and_changed_host_keys_have_different_remedies(site: Site)
         assert "the host key of h1 has changed" in changed.message
         assert fingerprint in changed.message
         assert f"`ssh-keygen -R '[127.0.0.71]:{site.h1.port}' -f {site.known}`" in str(changed.remedy)
+    needs.ssh()
+    await asyncio.to_thread(subprocess.run, ["/bin/sh", "-ec", commands(str(changed.remedy))[0]], check=True)
+    assert "is not known" in (await refusal(site.host())).message
+    assert site.bastion.address in site.known.read_text(), "the keys of other hosts stay"
 
 
 async def test_the_configuration_cannot_switch_off_the_check_of_host_keys(site: Site) -> None:

@@ -7,6 +7,7 @@ import io
 import shlex
 import sqlite3
 import stat
+import subprocess
 import tarfile
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -56,8 +57,11 @@ def test_an_update_leaves_a_copy_and_names_the_way_back(shardlift: Shardlift, ol
     assert stat.S_IMODE(kept.stat().st_mode) == 0o600
     remove, _, move = err.partition("rm -f ")[2].partition(" && ")
     assert shlex.split(remove) == [f"{database}-wal", f"{database}-shm"]
-    assert shlex.split(move.strip().rstrip("'"))[:3] == ["mv", str(kept), str(database)]
+    words = shlex.split(move.strip().rstrip("'"))[:3]
+    assert words == ["mv", str(kept), str(database)]
     assert str(kept) not in shardlift("project", "list")[2], "the second command says nothing"
+    subprocess.run(["/bin/sh", "-ec", f"rm -f {remove} && {shlex.join(words)}"], check=True)
+    assert _schema(database) == "0007"
 
 
 def test_nothing_changes_while_an_older_process_uses_the_home(shardlift: Shardlift, old_home: Path) -> None:

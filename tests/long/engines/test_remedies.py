@@ -1,7 +1,7 @@
-"""The right rule blocks each unhealthy state of a real cluster, and the remedy in its finding works.
+"""Remedies that need more than requests: a restart, a wait, a failed task, a whole upgrade.
 
-Clusters boot slowly, so one OpenSearch and one Elasticsearch cluster go through all states. Shardlift upgrades them in
-the end. A remedy that only silenced a rule would fail there.
+Clusters boot slowly, so each goes through several states. It is upgraded in the end: a remedy that only silenced a rule
+would fail there. test_remedy_cases.py has the remedies that are only requests.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ from typing import Any
 import pytest
 
 from shardlift.execution.executor import Event
-from shardlift.model import StepStatus, Strategy, Task, TaskStatus
+from shardlift.images.catalogue import Catalogue
+from shardlift.model import Policy, StepStatus, Strategy, Task, TaskStatus
+from shardlift.planning.rules.placement import searchable_snapshots
+from shardlift.planning.runbook import Action
+from shardlift.service.requests import UpgradeRequest
 from tests.engine import plugin
-from tests.engine.blocking_states import (
-    ALLOCATION,
-    PIN,
-    BlockingState,
-    blocking_states,
-    index_settings,
-    new_index,
-    persistent,
-)
+from tests.engine.blocking_states import ALLOCATION, PIN, index_settings, new_index, persistent
 from tests.engine.cluster import RealCluster, linked_images, real_cluster, say
 from tests.engine.managed_cluster import ManagedCluster, managed_cluster, request_in
+from tests.remedies import troubles
+from tests.remedies.cases import DOCUMENTS, UNKNOWN_LATER, UNKNOWN_TO_INDICES, filled
+from tests.remedies.reading import ways
+from tests.unit.test_rules import WARNS
 from tests.worlds import once
 
 pytestmark = pytest.mark.timeout(600)
@@ -36,24 +36,6 @@ pytestmark = pytest.mark.timeout(600)
 _SOURCE, _TARGET, _NEXT = "opensearch:2.19.4", "opensearch:3.4.0", "opensearch:3.6.0"
 _PLUGIN = "tiny-plugin"
 _DRAIN, _IN_PLACE = Strategy.DRAIN, Strategy.IN_PLACE
-# OpenSearch 3 calls this setting slow_cluster_manager_task_logging_threshold.
-_UNKNOWN_LATER = "cluster.service.slow_master_task_logging_threshold"
-
-
-async def follow_remedy(managed: ManagedCluster, state: BlockingState) -> None:
-    """Cause the state, see the rule block, follow its remedy, and see the rules pass."""
-    say(f"---- {state.rule} ----")
-    for ask in state.cause:
-        await managed.rest(*ask)
-    await managed.stable()
-    found = await managed.refused(_TARGET, state.strategy, {state.rule, *state.also})
-    mine = next(one for one in found if one.rule == state.rule)
-    assert state.words in mine.remedy, mine
-    assert state.evidence in f"{mine.subject} {mine.evidence}", mine
-    for ask in state.repair or (request_in(mine.remedy),):
-        await managed.rest(*ask)
-    await managed.green()
-    await managed.passes(_TARGET, state.strategy)
 
 
 def amend(yml: Path, *lines: str) -> str:
@@ -94,18 +76,28 @@ async def test_opensearch() -> None:
         await remedies_that_restart_a_node(managed)
         await managed.rest(*new_index("docs", shards=2, replicas=1))
         await managed.fill("docs", 600)
-        stats = await managed.rest("GET", "/_nodes/stats/fs?filter_path=nodes.*.fs.total.available_in_bytes")
-        free = max(one["fs"]["total"]["available_in_bytes"] for one in stats["nodes"].values())
-        elected = await managed.real.engine.elected()
-        node = next(one.name for one in managed.real.nodes if one.name != elected)
-        await managed.rest(*persistent(**{_UNKNOWN_LATER: "20s"}))
-        for state in blocking_states(node, free):
-            await follow_remedy(managed, state)
-        await managed.rest("DELETE", "/bad")
+        await managed.rest(*persistent(**{UNKNOWN_LATER: "20s"}))
+        await managed.rest(*new_index("keeps", replicas=1, **{UNKNOWN_TO_INDICES: ["dvd"]}))
+        await managed.fill("keeps", 3)
+        await disks_above_the_watermark(managed)
         await a_running_snapshot(managed)
         settings = await managed.settings()
         await a_copy_that_cannot_leave_during_the_evacuation(managed)
         await an_archived_setting(managed, settings)
+        await an_archived_setting_of_an_index(managed)
+
+
+async def disks_above_the_watermark(managed: ManagedCluster) -> None:
+    say("---- disk_watermarks ----")
+    stats = await managed.rest("GET", "/_nodes/stats/fs?filter_path=nodes.*.fs.total.available_in_bytes")
+    free = max(one["fs"]["total"]["available_in_bytes"] for one in stats["nodes"].values())
+    mark = f"{ALLOCATION}.disk.watermark"
+    marks = {f"{mark}.low": f"{free + 2**36}b", f"{mark}.high": "1mb", f"{mark}.flood_stage": "1kb"}
+    await managed.rest(*persistent(**marks))
+    found = await managed.refused(_TARGET, _IN_PLACE, {"disk_watermarks"})
+    assert all(f"raise {mark}.low and the watermarks above it" in one.remedy for one in found)
+    await managed.rest(*persistent(**dict.fromkeys(marks)))
+    await managed.passes(_TARGET, _DRAIN)
 
 
 async def remedies_that_restart_a_node(managed: ManagedCluster) -> None:
@@ -137,6 +129,8 @@ async def a_running_snapshot(managed: ManagedCluster) -> None:
     assert "wait until GET _snapshot/_status answers with an empty list" in found.remedy
     await managed.until(lambda: managed.rest("GET", "/_snapshot/_status"), lambda seen: not seen["snapshots"])
     await managed.passes(_TARGET, _DRAIN)
+    *_, (method, path, _) = ways(next(searchable_snapshots(WARNS["searchable_snapshots"])).remedy)[0].requests
+    assert len((await managed.rest(method, path.replace("REPOSITORY", "backups")))["nodes"]) == len(managed.real.nodes)
 
 
 async def a_copy_that_cannot_leave_during_the_evacuation(managed: ManagedCluster) -> None:
@@ -144,7 +138,7 @@ async def a_copy_that_cannot_leave_during_the_evacuation(managed: ManagedCluster
     say("---- drain_can_end, during the evacuation ----")
     report = await managed.check(_TARGET, _DRAIN)
     assert report.plan is not None
-    assert any(one.rule == "no_archived_settings" and _UNKNOWN_LATER in one.evidence for one in report.findings)
+    assert any(one.rule == "no_archived_settings" and UNKNOWN_LATER in one.evidence for one in report.findings)
     first = report.plan.nodes[0].name
     # Copies move slowly and one at a time, so that one still waits while the other moves.
     limits: dict[str, object] = {
@@ -202,7 +196,7 @@ async def an_archived_setting(managed: ManagedCluster, before: dict[str, Any]) -
     say("---- no_archived_settings ----")
     task = (await managed.service.tasks(managed.cluster_id)).items[0]
     assert "no_archived_settings" in (task.fail_message or ""), task.fail_message
-    key = f"archived.{_UNKNOWN_LATER}"
+    key = f"archived.{UNKNOWN_LATER}"
     assert key in (await managed.settings())["persistent"]
     report = await managed.check(_NEXT, _DRAIN)
     (found,) = report.blocking
@@ -211,10 +205,83 @@ async def an_archived_setting(managed: ManagedCluster, before: dict[str, Any]) -
     assert key in found.evidence
     await managed.rest(*request_in(found.remedy))
     await managed.drive()
-    del before["persistent"][_UNKNOWN_LATER]
+    del before["persistent"][UNKNOWN_LATER]
     assert await managed.settings() == before, "Shardlift restores the settings now"
     await managed.green()
     await managed.passes(_NEXT, _DRAIN)
+
+
+async def an_archived_setting_of_an_index(managed: ManagedCluster) -> None:
+    async def found() -> list[str]:
+        findings = (await managed.check(_NEXT, _DRAIN)).findings
+        return [one.remedy for one in findings if f"archived.{UNKNOWN_TO_INDICES}" in one.evidence]
+
+    say("---- an archived setting of an index ----")
+    (remedy,) = await found()
+    for ask in ways(remedy)[0].requests:
+        await managed.rest(*ask)
+    await managed.green()
+    assert await found() == []
+    await managed.rest(*index_settings("keeps", {"index.refresh_interval": "2s"}))
+    assert (await managed.rest("GET", "/keeps/_count"))["count"] == DOCUMENTS
+
+
+async def test_a_runbook_is_followed_and_an_old_index_becomes_read_only() -> None:
+    """A transient setting hides the one that the runbook needs, and each node has a shard without a replica."""
+    target, last = "elasticsearch:8.19.21", "elasticsearch:9.2.8"
+    async with real_cluster("elasticsearch:7.17.29") as real, managed_cluster(real) as managed:
+        for ask in (*filled("bad", shards=3), *filled("pair", shards=2, replicas=1)):
+            await managed.rest(*ask)
+        await managed.rest("PUT", "/_cluster/settings", {"transient": {f"{ALLOCATION}.enable": "all"}})
+        before = await managed.settings(), await troubles.started(managed)
+        asked = UpgradeRequest(
+            cluster_id=managed.cluster_id, image=target, strategy=Strategy.AUTO, policy=Policy(canary=True)
+        )
+        for action in await managed.service.runbook(asked):
+            await do_by_hand(managed, action, target)
+        await managed.green()
+        assert (await managed.settings(), await troubles.started(managed)) == before
+        assert "exclude" not in str(await managed.rest("GET", "/bad/_settings"))
+
+        say("---- index_compatible: read-only ----")
+        for finding in (await managed.check(last, Strategy.AUTO)).blocking:
+            if finding.rule == "index_compatible":
+                await managed.rest(*request_in(finding.remedy))
+        assert "index_compatible" not in {one.rule for one in (await managed.check(last, Strategy.AUTO)).findings}
+        for node in real.nodes:
+            await install(managed, node.name, last)
+        await managed.green()
+        for name in ("bad", "pair"):
+            assert (await managed.rest("GET", f"/{name}/_count"))["count"] == DOCUMENTS
+
+
+async def do_by_hand(managed: ManagedCluster, action: Action, target: str) -> None:
+    say(f"{action.where}: {action.command}; until {action.until}")
+    if action.where == "cluster":
+        (way,) = ways(action.command)
+        await managed.rest(*way.requests[0])
+    elif action.where == action.node:
+        await managed.real.stop(next(one for one in managed.real.nodes if one.name == action.node))
+        await managed.stable("&wait_for_nodes=2")
+        assert await troubles.settled(managed) != "red", "a shard had its only copy on the node"
+        assert "primaries" in (await managed.settings())["transient"].values()
+        await install(managed, action.node, target)
+    if action.until.startswith("GET _cat/master"):
+        await managed.until(managed.real.engine.elected, lambda name: name not in {None, action.node})
+    elif action.until.startswith("GET"):
+        await troubles.settled(managed)
+
+
+async def install(managed: ManagedCluster, name: str, reference: str) -> None:
+    """Do what a package manager does."""
+    real, key = managed.real, reference.replace(":", "-")
+    node, image = next(one for one in real.nodes if one.name == name), Catalogue(real.images).find(reference)
+    await real.driver.prepare(image)
+    await real.stop(node)
+    await real.driver.backup(node, key=key)
+    await real.driver.switch(node, image, key=key, fresh_data=False)
+    await real.driver.restore(node, image, key=key)
+    await real.start(node)
 
 
 async def test_elasticsearch() -> None:

@@ -427,9 +427,10 @@ async def test_a_full_disk_is_named_before_anything_is_installed(agent, host):
 
 async def test_a_masked_and_a_missing_unit_are_named(agent, host):
     host.run("h1", "sudo systemctl mask -q --runtime opensearch")
-    with pytest.raises(DriverError, match=r"opensearch.* is masked"):
+    with pytest.raises(DriverError, match=r"opensearch.* is masked") as caught:
         await agent.start(UNIT)
-    host.run("h1", "sudo systemctl unmask -q --runtime opensearch")
+    host.run("h1", "sudo sh -e", caught.value.remedy.removeprefix("run: ").encode())
+    assert host.run("h1", "systemctl show -p LoadState opensearch").strip() == "LoadState=loaded"
     with pytest.raises(DriverError, match="has no unit elasticsearch"):
         await agent.process("elasticsearch.service")
 

@@ -1,0 +1,100 @@
+"""The commands that findings print for a host run there as they stand. Then the finding and its trouble are gone."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+from uuid import uuid4
+
+import pytest
+
+from shardlift.hosts.agent import AGENT
+from shardlift.model import Policy
+from shardlift.planning.by_hand import restart_instruction
+from tests.engine.server import Shardlift
+from tests.hosts.books import SPARE, Books
+from tests.hosts.upgrades import adopt, log_in
+from tests.long.hosts.test_replacements import give_certificate, spare
+from tests.long.hosts.test_restarts import _PASSWORD
+from tests.observations import member
+from tests.quick_start import command
+from tests.remedies.reading import commands
+
+__all__ = ["spare"]
+
+_RESTART = "sudo systemctl restart opensearch"
+_OWN_LOGS = """
+sudo install -d -o opensearch /srv/own/logs
+sudo sed -i '/^path.logs/d; $a path.logs: /srv/own/logs' /etc/opensearch/opensearch.yml
+"""
+
+
+def remedies(home: Path, words: str, *asked: str) -> list[str]:
+    """Return the remedies of the findings that have these words."""
+    output = home / f"{uuid4()}.json"
+    Shardlift(home, *asked, "--check", "--json", output=output, errors=home / "errors").wait(300)
+    findings = json.loads(output.read_text())["findings"]
+    return [one["remedy"] for one in findings if words in f"{one['reason']} {one['evidence']}"]
+
+
+def test_a_unit_that_would_not_start_does_afterwards(
+    fake_books: Books, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rack = fake_books.rack
+    log_in(fake_books, monkeypatch)
+    adopt(fake_books, fast_home)
+    restart, reboot = ("restart", "books", "--node", "h1"), ("restart", "books", "--node", "h1", "--reboot")
+    for verb in ("mask", "mask --runtime", "disable"):
+        rack.run("h1", f"sudo systemctl {verb} -q opensearch")
+        (remedy,) = remedies(fast_home, "its unit is", *reboot)
+        rack.run("h1", commands(remedy)[0])
+        assert remedies(fast_home, "its unit is", *restart) == []
+        assert rack.run("h1", "systemctl is-enabled opensearch").strip() == "enabled"
+
+    before = rack.run("h1", "systemctl show -p MainPID opensearch")
+    (line,) = commands(restart_instruction(member("h1", installed_as="deb"), Policy()))
+    rack.run("h1", line)
+    fake_books.wait()
+    assert rack.run("h1", "systemctl show -p MainPID opensearch") != before
+
+    rack.run("h1", _PASSWORD)
+    (remedy,) = remedies(fast_home, "set-environment", *reboot)
+    section, setting = remedy.rpartition("then ")[2].replace("=FILE", "=/etc/opensearch.secret").split()
+    editor = f"#!/bin/sh\nprintf '%s\\n' '{section}' {setting} >\"$1\"\n"
+    rack.run("h1", "sudo install -m 755 /dev/stdin /usr/local/bin/editor", editor.encode())
+    assert rack.ssh("h1", "-tt", commands(remedy)[0], stdin=subprocess.DEVNULL).returncode == 0
+    assert remedies(fast_home, "KEYSTORE_PASS", *reboot) == []
+
+
+def test_a_spare_host_gets_the_folders_that_a_node_needs(
+    spare: Books, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rack, move = spare.rack, ("replace", "books", "h2", "--with", SPARE)
+    rack.run("h2", _OWN_LOGS + _RESTART)
+    spare.wait()
+    give_certificate(spare)
+    log_in(spare, monkeypatch)
+    adopt(spare, fast_home)
+    rack.run(SPARE, "sudo useradd --system opensearch && sudo install -d -m 700 -o ops /srv/own")
+    for words in ("cannot enter", "cannot write"):
+        (remedy,) = remedies(fast_home, words, *move)
+        rack.run(SPARE, f"sudo sh -ec {shlex.quote(commands(remedy)[0])}")
+        assert remedies(fast_home, words, *move) == []
+    rack.run(SPARE, "sudo -u opensearch touch /srv/own/logs/first")
+
+
+def test_the_printed_lines_install_the_agent_and_its_right(fake_books: Books, fast_home: Path, tmp_path: Path) -> None:
+    rack = fake_books.rack
+    config = shlex.quote(str(rack.home / "ssh_config"))
+    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    ours = "".join(f'{name}() {{ command {name} -F {config} "$@"; }}; ' for name in ("ssh", "scp"))
+    for line in json.loads(command(fast_home, "host", "sudoers", "--json"))["commands"]:
+        words = ["/bin/bash", "-ec", ours + line.replace("HOST", "h3")]
+        subprocess.run(words, cwd=tmp_path, env={**os.environ, "PATH": path}, stdin=subprocess.DEVNULL, check=True)
+    rack.run("h3", "sudo rm /etc/sudoers.d/ops")
+    assert rack.run("h3", "sudo -n -l").split()[-1] == AGENT
+    assert rack.run("h3", f"stat -c '%U %a' {AGENT}").strip() == "root 755"

@@ -1,0 +1,1 @@
+"""Carries out what Shardlift prints as a remedy."""

@@ -1,0 +1,48 @@
+"""Reads a remedy as an operator does: its ways out, and the requests of each."""
+
+from __future__ import annotations
+
+import json
+import re
+from dataclasses import dataclass, field
+from typing import Any
+
+Ask = tuple[str, str, Any]
+
+_REQUEST = re.compile(r"\b(GET|PUT|POST|DELETE) /?([\w%.,*/?=&:~-]*[\w*])( (?=\{))?")
+_OR = re.compile(r"[,;] or\b")
+
+
+@dataclass
+class Way:
+    """One way out: its words, and its requests in their order."""
+
+    text: str = ""
+    requests: list[Ask] = field(default_factory=list)
+
+    @property
+    def changes(self) -> bool:
+        return any(method != "GET" for method, _, _ in self.requests)
+
+    @property
+    def admits_loss(self) -> bool:
+        return re.search(r"\bdeletes?\b", self.text) is not None
+
+
+def ways(remedy: str) -> list[Way]:
+    found, at = [Way()], 0
+    while True:
+        request = _REQUEST.search(remedy, at)
+        words, *others = _OR.split(remedy[at : request.start() if request else None])
+        found[-1].text += words
+        found += [Way(text) for text in others]
+        if request is None:
+            return found
+        body, at = json.JSONDecoder().raw_decode(remedy, request.end()) if request[3] else (None, request.end())
+        found[-1].text += remedy[request.start() : at]
+        found[-1].requests.append((request[1], f"/{request[2]}", body))
+
+
+def commands(text: str) -> list[str]:
+    """Return the commands for a shell, which stand between backticks."""
+    return re.findall(r"`([^`]+)`", text)

@@ -1,0 +1,108 @@
+"""Finds the requests and commands that the source prints, by the function that makes them."""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+
+import shardlift
+
+ROOT = Path(shardlift.__file__).parent
+# They only pretend, describe our own API, or name in an error the request that has failed.
+_NO_REMEDIES = (
+    "simulator/",
+    "emulator/",
+    "trials/",
+    "demo/",
+    "engine/",
+    "server/native/",
+    "planning/changes.py",
+)
+_MAKERS = frozenset(
+    {"put_index", "put_settings", "removal", "archived_removal", "_put", "_restore"}
+    | {node.name for node in ast.parse((ROOT / "planning/changes.py").read_text("utf-8")).body if hasattr(node, "name")}
+)
+_CHANGE = re.compile(r"\b(?:PUT|POST|DELETE) (?:/?_|\0|\{\})")
+_QUESTION = re.compile(r"\bGET /?(_[\w.,*/?=&:-]*[\w*])(?=$|[\s;,)])")
+_PROGRAMS = "sh|sudo|systemctl|sysctl|chmod|chown|mount|ssh-keygen|apt-get|dnf|curl|openssl|securityadmin.sh|kill|rm"
+# In the host agent. `systemctl status` only shows.
+_AGENT = re.compile(r"\brun:? (?:systemctl (?!status)|apt-get |dnf |rpm |chmod |chown |rm )")
+_SHELL = re.compile(rf"`(?:{_PROGRAMS}) ")
+
+
+@dataclass(frozen=True)
+class Text:
+    """A text of the source, with NUL for each value that is put into it. `owner`: module and function."""
+
+    owner: str
+    text: str
+
+
+def _texts_in(node: ast.AST) -> Iterator[str]:
+    if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
+        return  # a docstring
+    if isinstance(node, ast.Constant) and isinstance(node.value, str):
+        yield node.value
+    elif isinstance(node, ast.JoinedStr):
+        yield "".join(part.value if isinstance(part, ast.Constant) else "\0" for part in node.values)
+        for part in node.values:
+            yield from _texts_in(part) if isinstance(part, ast.FormattedValue) else ()
+    else:
+        children = list(ast.iter_child_nodes(node))
+        called = getattr(node.func, "id", "") if isinstance(node, ast.Call) else ""
+        if called in _MAKERS:
+            yield "PUT \0"
+        elif called == "command" and isinstance(template := next(iter(node.args), None), ast.Constant):
+            line = template.value.replace("{}", "\0")
+            yield f"`{line}`" if line.startswith("shardlift ") else f"`sh {line}`"
+            children.remove(template)
+        for child in children:
+            yield from _texts_in(child)
+
+
+@cache
+def texts() -> tuple[tuple[Path, Text], ...]:
+    found = []
+    for file in sorted(ROOT.rglob("*.py")):
+        module = ast.parse(file.read_text("utf-8"))
+        for top in module.body:
+            for part in top.body if isinstance(top, ast.ClassDef) else [top]:
+                name = getattr(part, "name", None) or ast.unparse(part).split()[0].rstrip(":")
+                found += [(file.relative_to(ROOT), Text(f"{file.stem}.{name}", text)) for text in _texts_in(part)]
+    return tuple(found)
+
+
+def _printed() -> Iterator[Text]:
+    return (text for file, text in texts() if not str(file).startswith(_NO_REMEDIES))
+
+
+def changes() -> dict[str, int]:
+    """Return how many requests that change a cluster, and commands of other programs, each function prints."""
+    counts: dict[str, int] = {}
+    for one in _printed():
+        if count := len(_CHANGE.findall(one.text)) + len(_SHELL.findall(one.text)):
+            counts[one.owner] = counts.get(one.owner, 0) + count
+    for file in sorted(ROOT.rglob("*.sh")):
+        if count := len(_AGENT.findall(file.read_text("utf-8"))):
+            counts[file.name] = count
+    return counts
+
+
+def fixed_questions() -> list[str]:
+    """Return the paths of the printed GET requests that have no value of the cluster."""
+    return sorted({f"/{path}" for one in _printed() for path in _QUESTION.findall(one.text)})
+
+
+def own_commands() -> Iterator[Text]:
+    """Yield each command of Shardlift itself that any text names, without the word `shardlift`."""
+    for _, one in texts():
+        for words in re.findall(r"`(?:sudo )?shardlift ([^`]+)`|^shardlift ([a-z].*\{\}.*)$", one.text):
+            yield Text(one.owner, "".join(words).replace("{}", "\0"))
+    for file in sorted(ROOT.rglob("*.*")):
+        if file.suffix in {".html", ".sh", ".toml"}:
+            for words in re.findall(r"(?:`|<code>)shardlift ([a-z][^`<\\]*)", file.read_text("utf-8")):
+                yield Text(file.name, re.sub(r"\{\{.*?\}\}", "\0", words))
