@@ -81,6 +81,7 @@ class RestCluster:
     new_each_s: int = 0
     refused: tuple[str, ...] = ()
     http_address: str = ""  # of all nodes; an adoption needs one
+    uuid: str = "8Sx0dJm1Rk2vYc5nT3hPqw"
     asked: list[tuple[str, int]] = field(default_factory=list)
 
     def __post_init__(self) -> None:
@@ -169,7 +170,7 @@ class RestCluster:
             "metadata": self._metadata,
             "routing_table": self._routing,
         }
-        return {"cluster_name": "books"} | {metric: parts[metric]() for metric in metrics}
+        return {"cluster_name": "books", "cluster_uuid": self.uuid} | {metric: parts[metric]() for metric in metrics}
 
     def _listed(self) -> dict[str, Any]:
         return {

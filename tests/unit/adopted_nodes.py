@@ -22,8 +22,13 @@ class FakeCluster:
     """
 
     def __init__(
-        self, silent: frozenset[str] = frozenset(), rack: str | None = None, down: frozenset[str] = frozenset()
+        self,
+        silent: frozenset[str] = frozenset(),
+        rack: str | None = None,
+        down: frozenset[str] = frozenset(),
+        uuid: str = "qHn2Yf0kQk6B1x3mZ8vLtA",
     ) -> None:
+        self.uuid = uuid
         self.silent, self.rack, self.members = silent, rack, [name for name in NAMES if name not in down]
         self.servers = {name: ThreadingHTTPServer(("127.0.0.1", 0), self._handler(name)) for name in NAMES}
         self.addresses = {name: f"127.0.0.1:{server.server_port}" for name, server in self.servers.items()}
@@ -48,12 +53,13 @@ class FakeCluster:
                 f"id-{at}": {"name": one, "ephemeral_id": f"e{at}", "transport_address": f"127.0.0.1:930{at}"}
                 for at, one in enumerate(self.members)
             }
-            return {"master_node": "id-0", "nodes": nodes}
+            return {"cluster_uuid": self.uuid, "master_node": "id-0", "nodes": nodes}
         if path.startswith("/_nodes/_local"):
             return {"nodes": {"x": {"name": "another" if name in self.silent else name}}}
         return {"nodes": {f"id-{at}": self._node(one) for at, one in enumerate(self.members)}}
 
     def snapshots(self, method: str, path: str) -> object:
+        self.asked.append(path)
         _, _, repository, *name = path.partition("?")[0].split("/")
         if not name:
             return {name: {"type": "s3"} for name in self.repositories}

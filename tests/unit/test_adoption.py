@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -9,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from shardlift.errors import NotFoundError, UsageError
-from shardlift.model import Access, NewHost, Policy, TaskStatus
+from shardlift.errors import BusyError, NotFoundError, UsageError
+from shardlift.model import Access, NewHost, Policy, SnapshotSettings, TaskStatus
 from shardlift.server.backends import open_home_service
 from shardlift.service.requests import MigrateRequest, ReplaceRequest, UpgradeRequest
 from shardlift.settings import Settings
@@ -18,6 +19,7 @@ from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import access_of, seal_access
 from tests.samples import make_image, make_task
 from tests.unit.adopted_nodes import NAMES, FakeCluster, start
+from tests.unit.engine_servers import unused_url
 
 Command = Callable[..., tuple[int, Any, str]]
 
@@ -78,6 +80,69 @@ def test_a_second_adoption_reads_the_cluster_again(shardlift: Command, start: Ca
     _, after, _ = shardlift("cluster", "show", "prod", "--json")
     assert after["cluster_id"] == before["cluster"]["cluster_id"]
     assert {node["url"] for node in after["nodes"]} == {f"http://{address}" for address in second.addresses.values()}
+
+
+def test_a_known_name_is_refused_for_another_cluster(shardlift: Command, start: Callable[..., FakeCluster]) -> None:
+    """Even their nodes have the same names."""
+    test, prod = start(), start(uuid="another")
+    known = shardlift("cluster", "adopt", "search", test.url, "--json")[1]["cluster"]["cluster_id"]
+    assert shardlift("cluster", "adopt", "search-2", start(uuid="a-third").url)[0] == 0
+    code, _, err = shardlift("cluster", "adopt", "search", prod.url)
+    assert (code, "another cluster as search" in err, "such as search-3" in err) == (2, True, True), err
+    assert test.url in {node["url"] for node in shardlift("cluster", "show", "search", "--json")[1]["nodes"]}
+    assert shardlift("cluster", "adopt", "search", test.url, "--replace", "--json")[1]["cluster"]["cluster_id"] == known
+    _, new, _ = shardlift("cluster", "adopt", "search", prod.url, "--replace", "--json")
+    assert new["cluster"]["cluster_id"] != known
+    assert prod.url in {node["url"] for node in shardlift("cluster", "show", "search", "--json")[1]["nodes"]}
+
+
+async def test_a_cluster_that_takes_a_name_inherits_nothing(start: Callable[..., FakeCluster], fast_home: Path) -> None:
+    async with open_home_service(Settings(home=fast_home)) as service:
+        project, prod = (await service.create_project("p")).project_id, Access((start(uuid="another").url,))
+        old = (await service.adopt(project, "search", Access((start().url,)))).cluster
+        await service.spare_hosts.add(old, "h8", "zone-b")
+        await service.snapshots.configure(old, SnapshotSettings(enabled=True, automatic=True))
+        await service.store.add_task(make_task(old, make_image("9.1.0"), id="t1", status=TaskStatus.FAILED))
+        await service.upgrade_paths.queue(
+            [UpgradeRequest(old.id, "elasticsearch:8.19.21", policy=Policy(by_hand=True))]
+        )
+        with pytest.raises(BusyError, match="an upgrade path runs on it"):
+            await service.adopt(project, "search", prod, replaces=True)
+        await service.upgrade_paths.abort(old)
+        new = (await service.adopt(project, "search", prod, replaces=True)).cluster
+        assert (new.snapshots, service.spare_hosts.of(new)) == (SnapshotSettings(), {})
+        assert ((await service.tasks(new.id)).total, await service.upgrade_paths.of_cluster(new)) == (0, ())
+        with pytest.raises(NotFoundError):
+            await service.retry("t1")
+
+
+async def test_without_the_stored_id_the_nodes_tell_clusters_apart(
+    start: Callable[..., FakeCluster], fast_home: Path
+) -> None:
+    """Early releases did not store it."""
+    async with open_home_service(Settings(home=fast_home)) as service:
+        project, access = (await service.create_project("p")).project_id, Access((start().url,))
+        known = (await service.adopt(project, "search", access)).cluster
+        keys = Encryption(service.settings.master_key_path)
+        early = replace(access_of(keys, known), cluster_uuid=None)
+        await service.store.replace_cluster(replace(known, access=seal_access(keys, known, early)))
+        with pytest.raises(UsageError, match="no node of this one has the name and the address"):
+            await service.adopt(project, "search", Access((start(uuid="another").url,)))
+        assert (await service.adopt(project, "search", access)).cluster.id == known.id
+
+
+def test_several_given_addresses_are_enough(shardlift: Command, start: Callable[..., FakeCluster]) -> None:
+    """Nodes in containers publish addresses that nobody outside can reach."""
+    cluster = start()
+    given = [f"http://{address}" for address in cluster.addresses.values()]
+    cluster.addresses = dict.fromkeys(NAMES, asyncio.run(unused_url()).removeprefix("http://"))
+    for urls, warned in (
+        (given, False),
+        (given[:1], True),
+        ([given[0], f"http://{cluster.addresses[NAMES[0]]}"], True),
+    ):
+        code, _, err = shardlift("cluster", "adopt", "prod", ",".join(urls))
+        assert (code, "only one address answers" in err) == (0, warned), err
 
 
 def test_the_zone_comes_from_the_attribute_over_which_the_engine_spreads_copies(

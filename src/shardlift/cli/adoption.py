@@ -42,6 +42,10 @@ def adopt(
     insecure: Insecure = False,
     ssh: Ssh = None,
     sudo_password_file: SudoPasswordFile = None,
+    replace: Annotated[
+        bool,
+        typer.Option("--replace", help="If the name belongs to another cluster, forget that one with its tasks."),
+    ] = False,
     project: Annotated[str | None, typer.Option(help="Project, by name or id; by default the profile's.")] = None,
     as_json: AsJson = False,
 ) -> None:
@@ -50,9 +54,9 @@ def adopt(
         url, user=user, password_file=password_file, api_key_file=api_key_file, token_file=token_file,
         client_cert=client_cert, ca=ca, fingerprint=fingerprint, insecure=insecure,
     )  # fmt: skip
-    found = client_of(context).post(
-        "adoptions", body=access | {"name": name, "ssh": ssh_login(ssh, sudo_password_file)}, project=project
-    )
+    body = access | {"name": name, "ssh": ssh_login(ssh, sudo_password_file)}
+    # An older server refuses a field that it does not know.
+    found = client_of(context).post("adoptions", body=body | ({"replace": True} if replace else {}), project=project)
     if as_json:
         print_json(found)
         return
@@ -63,7 +67,8 @@ def adopt(
         for node in cluster["nodes"]
     ]  # fmt: skip
     print_table(["NODE", "URL", "ZONE", "ROLES", "PACKAGE", "FOLDER"], rows, empty="this cluster has no nodes")
-    if len(found["silent"]) >= len(cluster["nodes"]) - 1 > 0:
+    reached = found.get("reached", len(cluster["nodes"]) - len(found["silent"]))  # an older server does not say it
+    if reached <= 1 < len(cluster["nodes"]):
         say(
             f"only one address answers, and nobody can see the cluster while its node is down: "
             f"repeat this with the URLs of several nodes ({', '.join(found['silent'])} do not answer at their own)"

@@ -45,7 +45,6 @@ T = TypeVar("T")
 
 _ANSWERS_WITHIN_S = 2.0
 _ADOPTED_TIMEOUT_S = 10.0
-_OWN_URL_S = 15.0  # a busy host may need seconds for the first TLS connection
 _TIMEOUT_S = 60.0  # for a call to an existing cluster, which may be large and far away
 _STATUS_OK = frozenset({401, 405})  # a password is missing, or Elasticsearch 8 has no root page: HTTP works
 _STATUS_NO_MASTER = 503
@@ -333,26 +332,6 @@ def open_adopted(nodes: Iterable[Node], access: Access) -> RestEngine:
             cluster_uuid=access.cluster_uuid,
         )
     )
-
-
-async def reachable(access: Access, urls: Mapping[str, str]) -> frozenset[str]:
-    """Return the nodes that answer at their own URL with this login. `urls`: the URL of each node, by its name."""
-    tls = await asyncio.to_thread(tls_context, access)
-    transport = Transport(urls, request_timeout_s=_OWN_URL_S, authorization=access.authorization, tls=tls)
-    try:
-        found = await asyncio.gather(*(answers_as(transport, name) for name in urls))
-    finally:
-        await transport.close()
-    return frozenset(name for name, answer in zip(urls, found, strict=True) if answer)
-
-
-async def answers_as(transport: Transport, name: str) -> bool:
-    """Return whether the node of this name answers at the URL that the transport has for it."""
-    try:
-        body = await transport.ask_node(name, calls.OWN_NAME, timeout_s=_OWN_URL_S)
-        return [node["name"] for node in body["nodes"].values()] == [name]
-    except (EngineError, LookupError, TypeError, AttributeError):
-        return False
 
 
 async def enter(access: Access) -> tuple[RestEngine, str]:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import uuid
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
@@ -14,17 +16,20 @@ from shardlift.execution.backend import Backend
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import ADOPTED, SSH, Access, Cluster, Node, NodeSeen, SshLogin, Task, TaskStatus
 from shardlift.planning.allocation.limits import zone_attribute
+from shardlift.printed import command, named
 from shardlift.service.clusters import check_own_name
 from shardlift.service.existing import cluster_of
 from shardlift.settings import Settings
 from shardlift.store.encryption import Encryption, key_ids
 from shardlift.store.hooks import access_of, seal_access
 from shardlift.store.journal import Journal
-from shardlift.store.leases import Lease
-from shardlift.store.store import Store
+from shardlift.store.leases import Lease, going_on
+from shardlift.store.store import Store, require_idle
 
 if TYPE_CHECKING:  # slow to import
     from shardlift.hosts.agent import EngineFound
+
+_STEM_MAX = 27  # a name has up to 32 characters
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,33 +42,57 @@ class NodePlace:
 
 @dataclass(frozen=True, slots=True)
 class Adopted:
-    """An adopted cluster. `places`: by node name. `silent`: nodes that do not answer at their own URL."""
+    """An adopted cluster. `places`: by node name. `silent`: nodes that do not answer at their own URL.
+
+    `reached`: how many nodes answer at their own URL, or at a given one.
+    """
 
     cluster: Cluster
     places: Mapping[str, NodePlace]
     silent: tuple[str, ...]
+    reached: int
+
+
+class OtherClusterError(UsageError):
+    """The name belongs to another cluster. `free`: a name that no cluster has."""
+
+    def __init__(self, name: str, free: str, evidence: str) -> None:
+        super().__init__(
+            f"Shardlift knows another cluster as {name}: {evidence}",
+            field="name",
+            value=name,
+            remedy=f"choose another name, such as {free}; or add --replace, and Shardlift forgets the known cluster "
+            "with its tasks, its load balancer and its snapshot policy",
+        )
+        self.free = free
 
 
 class Adoption:
-    """Adopts and forgets clusters."""
+    """Adopts and forgets clusters. `owned` takes a cluster's lease."""
 
     def __init__(
-        self, store: Store, backend: Backend, encryption: Encryption, clock: Clock, settings: Settings
-    ) -> None:
+        self, store: Store, backend: Backend, encryption: Encryption, clock: Clock, settings: Settings, *,
+        owned: Callable[[str], AbstractAsyncContextManager[Lease]],
+    ) -> None:  # fmt: skip
+        self._owned = owned
         self._store = store
         self._backend = backend
         self._encryption = encryption
         self._clock = clock
         self._settings = settings
 
-    async def adopt(self, project_id: str, name: str, access: Access) -> Adopted:
+    async def adopt(self, project_id: str, name: str, access: Access, *, replaces: bool = False) -> Adopted:
         """Read the cluster, and store its nodes and its login. Does the same again for a cluster that is known.
 
         With an SSH login, it also finds out how each node is installed on its host. Raises UsageError if nothing usable
         answers, EngineError if the cluster refuses the login, and DriverError if a host does.
+
+        Raises OtherClusterError if the name belongs to another cluster. With `replaces`, Shardlift forgets that one
+        instead, so that the new one inherits nothing from it.
         """
         from shardlift.engine.access import with_pinned  # noqa: PLC0415  (slow to import)
-        from shardlift.engine.rest import enter, reachable  # noqa: PLC0415
+        from shardlift.engine.addresses import nodes_behind  # noqa: PLC0415
+        from shardlift.engine.rest import enter  # noqa: PLC0415
 
         check_own_name(name)
         before = await self._known(project_id, name)
@@ -72,10 +101,17 @@ class Adoption:
         async with engine:
             access = replace(access, cluster_uuid=await engine.cluster_uuid())
             members, places = await engine.nodes(), await engine.places()
-            attribute = zone_attribute(await engine.settings(defaults=True), members, before.nodes if before else ())
+            settings = await engine.settings(defaults=True)
         scheme = "https" if access.urls[0].startswith("https:") else "http"
         urls = {member.name: f"{scheme}://{places[member.name][0]}" for member in members}
-        answering = await reachable(access, urls)
+        other = None
+        if before is not None and (evidence := self._difference(before, access.cluster_uuid, urls)):
+            if not replaces:
+                raise OtherClusterError(name, await self.free_name(project_id, name), evidence)
+            other, before = before, None
+        attribute = zone_attribute(settings, members, before.nodes if before else ())
+        behind = await nodes_behind(access, (*urls.values(), *access.urls))
+        answering = {node for node, url in urls.items() if behind.get(url) == node}
         direct = tuple(urls[name] for name in sorted(answering))
         known = replace(access, urls=(*direct, *(url for url in access.urls if url not in direct)))
         kinds = {member.name: member.installed_as for member in members}
@@ -96,7 +132,10 @@ class Adoption:
             access=seal_access(self._encryption, cluster, known),
             driver=ADOPTED if known.ssh is None else SSH,
         )
-        if before is None:
+        if other is not None:
+            await require_idle(self._store.database, other)  # at once: the lease of a task would keep us waiting
+            await going_on(lambda: self._supplant(other, cluster))
+        elif before is None:
             await self._store.add_cluster(cluster)
         else:
             await self._store.replace_cluster(cluster)
@@ -104,7 +143,44 @@ class Adoption:
             await self._store.cluster(cluster.id),
             {node: NodePlace(kind, places[node][2]) for node, kind in kinds.items()},
             tuple(name for name in sorted(urls) if name not in answering),
+            len(urls.keys() & behind.values()),
         )
+
+    async def free_name(self, project_id: str | None, name: str, cluster_uuid: str | None = None) -> str:
+        """Return the name, or else one like it, that belongs to no cluster but the one with this id of the engine."""
+        _, known = await self._store.clusters(project_id)
+        by_name = {one.name: one for one in known}
+        like = itertools.chain([name], (f"{name[:_STEM_MAX]}-{at}" for at in itertools.count(2)))
+        return next(
+            one for one in like if one not in by_name or (cluster_uuid and cluster_uuid == self._uuid(by_name[one]))
+        )
+
+    def _uuid(self, cluster: Cluster) -> str | None:
+        """Return the engine's id of the cluster. Early releases did not store it, and a master key can get lost."""
+        try:
+            return access_of(self._encryption, cluster).cluster_uuid
+        except ShardliftError:
+            return None
+
+    def _difference(self, known: Cluster, cluster_uuid: str | None, urls: Mapping[str, str]) -> str:
+        """Return what shows that the cluster with this id and these nodes is not the known one. Empty if it is."""
+        known_uuid = self._uuid(known)
+        if known_uuid is not None and cluster_uuid is not None:
+            same = known_uuid == cluster_uuid
+            return (
+                "" if same else f"that one has the cluster_uuid {named(known_uuid)}, and this one {named(cluster_uuid)}"
+            )
+        nodes = {(node.name, (node.address, node.http_port)) for node in known.nodes}
+        shared = any((name, _address(url)) in nodes for name, url in urls.items())
+        return "" if shared else "no node of this one has the name and the address of one of its nodes"
+
+    async def _supplant(self, other: Cluster, cluster: Cluster) -> None:
+        async with self._owned(other.id) as lease:
+            await self._require_restored(
+                other, lease, f"run `{command('shardlift cluster forget {} --force', other.name)}`"
+            )
+            lease.over = True  # it goes with the cluster's row
+            await self._store.add_cluster(cluster, instead_of=other)
 
     async def refreshed(self, cluster: Cluster, *, keep: bool = True) -> Cluster:
         """Return an adopted cluster with the releases that its nodes run now: people also upgrade nodes themselves.
@@ -184,17 +260,20 @@ class Adoption:
 
     async def forget(self, cluster: Cluster, lease: Lease, *, force: bool) -> None:
         """Remove the cluster from the database. Raises BusyError while settings that Shardlift changed are in force."""
-        changes = await Journal(self._store.database, lease).open_changes()
-        if changes and not force:
+        if not force:
+            await self._require_restored(cluster, lease, "use --force")
+        lease.over = True  # it goes with the cluster's row
+        await self._store.remove_cluster(cluster.id)
+
+    async def _require_restored(self, cluster: Cluster, lease: Lease, by_force: str) -> None:
+        if changes := await Journal(self._store.database, lease).open_changes():
             keys = ", ".join(sorted({change.key for change in changes}))
             raise BusyError(
                 f"Shardlift has not restored yet what it changed on {cluster.name}: {keys}",
                 field="cluster",
                 value=cluster.name,
-                remedy="bring the cluster back, and Shardlift restores it; or restore it yourself, and use --force",
+                remedy=f"bring the cluster back, and Shardlift restores it; or restore it yourself, and {by_force}",
             )
-        lease.over = True  # it goes with the cluster's row
-        await self._store.remove_cluster(cluster.id)
 
     async def _find_engines(
         self, login: SshLogin, urls: Mapping[str, str], pids: Mapping[str, int]

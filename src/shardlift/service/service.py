@@ -136,7 +136,7 @@ class Service:
         self._maker = ClusterMaker(
             self.store, self.leases, backend, settings, clock, site=self.sites[1] if self.sites else ""
         )
-        self.adoption = Adoption(self.store, backend, kept.encryption, clock, settings)
+        self.adoption = Adoption(self.store, backend, kept.encryption, clock, settings, owned=self._maker.owned)
         self.rebuilder = IndexRebuilder(self.store, backend, clock, self.operations, self._maker.owned)
         self.snapshots = Snapshots(SnapshotStore(database), self.store, backend, clock, self._maker.owned)
         self.upgrade_paths = UpgradePaths(
@@ -227,10 +227,10 @@ class Service:
 
         return self.operations.begin("cluster.delete", cluster.name, delete)
 
-    async def adopt(self, project_id: str, name: str, access: Access) -> Adopted:
+    async def adopt(self, project_id: str, name: str, access: Access, *, replaces: bool = False) -> Adopted:
         """Take care of a cluster that somebody else has created. The server connects there with this login."""
         note("cluster.adopt", project_id=project_id, subject=name)
-        adopted = await self.adoption.adopt(project_id, name, access)
+        adopted = await self.adoption.adopt(project_id, name, access, replaces=replaces)
         note("cluster.adopt", cluster_id=adopted.cluster.id)
         return adopted
 

@@ -111,10 +111,16 @@ class Store:
 
     # clusters
 
-    async def add_cluster(self, new: Cluster) -> None:
-        """Write a cluster and its nodes. Raises UsageError if the project already has a cluster of that name."""
+    async def add_cluster(self, new: Cluster, instead_of: Cluster | None = None) -> None:
+        """Write a cluster and its nodes. Raises UsageError if the project already has a cluster of that name.
+
+        `instead_of`: this one goes in the same step, with all that belongs to it. Raises BusyError as `require_idle`.
+        """
         try:
             async with self.database.write() as connection:
+                if instead_of is not None:
+                    await _require_idle(connection, instead_of)
+                    await connection.execute(delete(cluster).where(cluster.c.id == instead_of.id))
                 await connection.execute(insert(cluster).values(to_row(cluster, new, version=str(new.version))))
                 rows = [to_row(node, one, position=position) for position, one in enumerate(new.nodes)]
                 await connection.execute(insert(node), rows)

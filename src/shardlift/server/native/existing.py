@@ -117,6 +117,9 @@ class AdoptBody(AccessBody):
 
     name: str = Field(description="1 to 32 letters, digits, - . or _, beginning with a letter")
     ssh: SshBody | None = Field(default=None, description="Login on the hosts; null if Shardlift may not work there")
+    replace: bool = Field(
+        default=False, description="If the name belongs to another cluster, forget that one with its tasks and settings"
+    )
 
     def access(self) -> Access:
         login = None if self.ssh is None else SshLogin(self.ssh.user, self.ssh.sudo_password)
@@ -138,6 +141,7 @@ class AdoptedAnswer(Document):
     silent: list[str] = Field(
         description="Nodes that do not answer at their own URL; Shardlift sees them through others"
     )
+    reached: int = Field(description="How many nodes answer at their own URL, or at one of the request")
 
 
 class HostDocument(Document):
@@ -199,7 +203,8 @@ async def check_existing_cluster(caller: Owner) -> ExistingAnswer:
 async def adopt_cluster(caller: Owner) -> AdoptedAnswer:
     """Only for the owner of the home, because the server connects to this URL. Reads an adopted cluster again."""
     body = native_parsed(AdoptBody, caller.body)
-    return AdoptedAnswer.model_validate(await caller.service.adopt(await one_project(caller), body.name, body.access()))
+    adopted = await caller.service.adopt(await one_project(caller), body.name, body.access(), replaces=body.replace)
+    return AdoptedAnswer.model_validate(adopted)
 
 
 @router.get("/clusters/{cluster}/hosts", summary="Inspects the hosts of an adopted cluster")

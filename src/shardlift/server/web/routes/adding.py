@@ -29,6 +29,7 @@ from shardlift.server.web.views.lead import Lead
 from shardlift.server.web.views.standing import Standing, State
 from shardlift.server.web.views.words import release, text
 from shardlift.server.web.visitors import Visit, Visitor, done
+from shardlift.service.adoption import OtherClusterError
 from shardlift.service.existing import check_existing, cluster_of
 from shardlift.service.monitor import Reading
 from shardlift.service.profile import default_project
@@ -121,8 +122,9 @@ async def check_by_url(visit: Visit) -> HTMLResponse:
         async with engine:
             members = await engine.nodes()
             zone = zone_attribute(await engine.settings(defaults=True), members)
+            free = await service.adoption.free_name(visit.person.project_id, name, await engine.cluster_uuid())
         cluster, now = cluster_of(name, members, zone, service.clock.now(), lambda _: ""), service.clock.now()
-        standing, form.values = Standing(cluster, Reading(now), now), {**form.values, "name": form["name"] or name}
+        standing, form.values = Standing(cluster, Reading(now), now), {**form.values, "name": form["name"] or free}
         goal = next(
             (
                 image
@@ -160,7 +162,13 @@ async def adopt(visit: Visit) -> Response:
         access = _access(form)
         if not form["name"]:
             raise UsageError("the name is missing", field="name", remedy="say what the cluster is called here")
-        adopted = await service.adopt(await _project(visit), form["name"], access)
+        meant = form["replace"] == "yes" and form["known"] == form["name"]
+        adopted = await service.adopt(await _project(visit), form["name"], access, replaces=meant)
+    except OtherClusterError as error:
+        error.remedy = f"choose another name, such as {error.free}"
+        form.values = {**form.values, "known": form["name"], "replace": ""}
+        form.refuse(visit, error, *_FIELDS)
+        return first_visit(visit, form)
     except ShardliftError as error:
         form.refuse(visit, error, *_FIELDS)
         return first_visit(visit, form)
