@@ -12,8 +12,9 @@ import pytest
 from shardlift.clock import SystemClock
 from shardlift.emulator.server import Emulation, Shape
 from shardlift.errors import RefusedError
-from shardlift.model import Access
+from shardlift.model import Access, Policy
 from shardlift.server.working import working
+from shardlift.service.requests import UpgradeRequest
 from tests.api_client import assert_error, open_api
 from tests.api_world import World
 from tests.unit.adopted_nodes import NAMES, FakeCluster, start
@@ -123,6 +124,24 @@ async def test_shardlift_does_not_guess_a_repository(world, nodes, repositories,
     answer = await world.call("POST", world.path("/index_snapshot"), body={"name": "before"})
     assert said in assert_error(answer, 400, "CSS.5140")["error_msg"]
     assert (await world.call("GET", world.path("/index_snapshots"))).json() == {"backups": []}
+
+
+async def test_an_upgrade_is_not_planned_with_a_snapshot_that_cannot_begin(world: World, nodes: FakeCluster) -> None:
+    paths = world.service.upgrade_paths
+    request = UpgradeRequest(world.cluster.id, "elasticsearch:8.19.21", policy=Policy(by_hand=True))
+    with pytest.raises(RefusedError) as refused:
+        await paths.queue([request], snapshot=True)
+    assert ["has no repository" in one.evidence for one in refused.value.findings] == [True]
+    nodes.repositories = {"shardlift": []}
+    await paths.queue([request], snapshot=True)
+    assert nodes.repositories == {"shardlift": []}, "it waits for its turn"
+
+
+async def test_the_snapshots_of_others_leave_room_for_ours(world: World, nodes: FakeCluster) -> None:
+    """Lifecycle policies keep one for each mounted index. Nobody reads their details for a new one."""
+    nodes.repositories = {"s3": [{"snapshot": f"ilm-{at}", "state": "SUCCESS", "indices": []} for at in range(500)]}
+    (await world.call("POST", world.path("/index_snapshot"), body={"name": "before"})).raise_for_status()
+    assert not [path for path in nodes.asked if "ilm-" in path]
 
 
 async def test_an_emulator_with_a_real_cluster_refuses_its_reset(world: World) -> None:

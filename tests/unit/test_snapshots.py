@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 
 from shardlift.clock import Clock
 from shardlift.errors import BusyError, EngineError, RefusedError
-from shardlift.model import Cluster, SnapshotSettings, SnapshotState
+from shardlift.model import Cluster, IndexBody, SnapshotSettings, SnapshotState
 from shardlift.model.backups import REPOSITORY
 from shardlift.service.requests import UpgradeRequest
 from shardlift.service.snapshots import Snapshots
@@ -115,6 +115,39 @@ async def test_the_newest_good_snapshot_never_expires(fast_home: Path) -> None:
         (good,) = await nights.names()
         await nights.pass_days(30)
         assert good in await nights.names()
+
+
+@pytest.mark.parametrize(
+    "setting", ["index.store.snapshot.snapshot_name", "index.searchable_snapshot.snapshot_id.name"]
+)
+async def test_a_snapshot_stays_while_an_index_is_mounted_from_it(fast_home: Path, setting: str) -> None:
+    async with open_lab(fast_home) as lab:
+        nights = Nights(lab)
+        await nights.snapshots.configure(await nights.cluster(), NIGHTLY)
+        await nights.pass_days(1)
+        await nights.pass_days(1)
+        newer, needed = await nights.names()
+        lab.world.indices["index-0"].settings[setting] = needed
+        with pytest.raises(RefusedError, match="mounted from it: index-0"):
+            await nights.snapshots.delete(await nights.cluster(), needed)
+        with pytest.raises(RefusedError, match="mounted from it: index-0"):
+            await nights.snapshots.configure(await nights.cluster(), SnapshotSettings(), delete_automatic=True)
+        assert await nights.names() == [newer, needed], "nothing is half done"
+        await nights.pass_days(30)
+        await nights.pass_days(1)
+        assert {needed, newer}.intersection(await nights.names()) == {needed}
+
+
+async def test_an_index_that_was_created_anew_is_in_no_earlier_snapshot(fast_home: Path) -> None:
+    async with open_lab(fast_home) as lab:
+        engine = SimEngine(lab.world)
+        await lab.service.snapshots.create(lab.cluster, "by-hand")
+        await lab.clock.sleep(600)
+        await engine.indices.delete("index-0")
+        await engine.indices.create(IndexBody("index-0", {"index.number_of_shards": "1"}))
+        report = await lab.service.check(UpgradeRequest(lab.cluster.id, NEW.id, backup_check=True))
+        (found,) = [one for one in report.blocking if one.rule == "indices_backed_up"]
+        assert (found.subject, "by-hand was taken before index-0 was created" in found.evidence) == ("index-0", True)
 
 
 async def test_an_automatic_snapshot_waits_for_a_task(fast_home: Path) -> None:

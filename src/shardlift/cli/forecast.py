@@ -6,7 +6,7 @@ import typer
 
 from shardlift.cli.client import Document
 from shardlift.cli.output import print_fields, print_table, say
-from shardlift.readable import size
+from shardlift.readable import size, some
 
 _NAMED_MAX = 3
 _ROWS_MAX = 12
@@ -32,6 +32,8 @@ def print_forecast(forecast: Document, plan: Document | None) -> None:
             "without a node at the end": forecast["waiting"],
         }
     )
+    if empty := [node["name"] for node in nodes if node["fresh_data"] and not node["drained"]]:
+        say(f"no copy leaves {some(empty)}: it returns empty, and its copies are rebuilt from others")
     first = next((node for node in nodes if node["spare_zone"]), None)
     if first is not None:
         say(
@@ -65,7 +67,7 @@ def _rest(node: Document) -> str:
         (node["kept"], "cannot move, but are started elsewhere"),
         (node["dropped"], "removed by the engine meanwhile"),
         (node["waiting"], "stay on its disk until it is back"),
-        (node["alone"], "of these started nowhere else"),
+        (node["alone"], "of these started nowhere else" if node["waiting"] else "started nowhere else"),
         (node["rebuilt"], "rebuilt once it is back"),
     )
     return ", ".join(f"{count} {words}" for count, words in said if count)

@@ -52,7 +52,7 @@ async def evacuate(ctx: StepContext) -> Outcome:
     if ctx.plan.moves_last_copies:
         return await with_raised_rate(ctx, move_last_copies)
     if not ctx.plan.drained:
-        return last_copies_left(0)
+        return last_copies_left(ctx, 0)
     return await with_raised_rate(ctx, _move_all)
 
 

@@ -84,7 +84,7 @@ async def move_last_copies(ctx: StepContext) -> Outcome:
         alone, moving = _alone(shards, ctx.node.name, ctx.away), _moving(shards, ctx.node.name)
         if not alone and not moving:
             await ctx.count_recoveries()
-            return last_copies_left(len(work.begun))
+            return last_copies_left(ctx, len(work.begun))
         begun = await _begin(ctx, work, alone - moving, moving)
         await _report_last(ctx, work, alone, len(moving) + begun)
         if moving or begun:
@@ -189,7 +189,15 @@ async def _report_last(ctx: StepContext, work: _Moves, alone: frozenset[Group], 
     )
 
 
-def last_copies_left(moved: int) -> Outcome:
+def last_copies_left(ctx: StepContext, moved: int) -> Outcome:
+    if ctx.plan.fresh_data or ctx.plan.host is not None:
+        left = (
+            f"{moved} shard copies that were started nowhere else left the node" if moved else "No copy leaves the node"
+        )
+        return Outcome(
+            f"{left}. It returns empty, and its copies are rebuilt from others.",
+            {"copies_moved": moved} if moved else {},
+        )
     if not moved:
         return Outcome("Not needed: the node keeps its data path, and every shard has a started copy on another node.")
     return Outcome(

@@ -232,7 +232,7 @@ class _Walk:
         if place.present:
             waiting, alone = take_down(self._state, place)
             if not node.drained:
-                tally.waiting, tally.alone = waiting, alone
+                tally.waiting, tally.alone = 0 if node.fresh_data else waiting, alone
         if node.fresh_data:
             wipe(self._state, place)
         if node.to_zone is not None:

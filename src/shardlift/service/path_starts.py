@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from shardlift.errors import BusyError, ShardliftError
-from shardlift.model import Cluster, SnapshotState, UpgradePath, Wait, WaitKind
+from shardlift.model import Cluster, Finding, SnapshotState, UpgradePath, Wait, WaitKind
+from shardlift.planning.rules.rule_input import blocks
 from shardlift.printed import command
 from shardlift.service.snapshots import Snapshots
 
@@ -11,6 +12,15 @@ from shardlift.service.snapshots import Snapshots
 def its_turn(before: Cluster) -> Wait:
     """Return why a path waits while that of another cluster runs."""
     return Wait(WaitKind.QUEUE, f"the upgrade of {before.name} to succeed", {"before": before.name})
+
+
+async def snapshot_findings(snapshots: Snapshots, cluster: Cluster) -> tuple[Finding, ...]:
+    """Return what would keep the path from taking its snapshot. Its turn may come at night, when nobody looks."""
+    error = await snapshots.obstacle(cluster)
+    if error is None:
+        return ()
+    reason, remedy = "the snapshot before the upgrade could not begin", error.remedy or "repair the repository"
+    return (blocks(cluster.name, reason=reason, evidence=error.message, remedy=remedy, rule="snapshot_possible"),)
 
 
 async def snapshot_wait(snapshots: Snapshots, cluster: Cluster, path: UpgradePath, target: str) -> Wait | None:

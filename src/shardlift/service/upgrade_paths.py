@@ -42,7 +42,7 @@ from shardlift.service.aside import aside
 from shardlift.service.audit import note
 from shardlift.service.checking import look
 from shardlift.service.operations import Operation
-from shardlift.service.path_starts import its_turn, snapshot_wait
+from shardlift.service.path_starts import its_turn, snapshot_findings, snapshot_wait
 from shardlift.service.reindexing import IndexRebuilder
 from shardlift.service.requests import CheckReport, HopReport, Intent, UpgradePathReport, UpgradeRequest
 from shardlift.service.snapshots import Snapshots
@@ -176,6 +176,8 @@ class UpgradePaths:
             require_hands(cluster, self._backend.hosts(cluster), request.policy, request.strategy or cluster.strategy)
             require_free(cluster)
             await self.require_none(cluster)
+            if snapshot and (findings := await snapshot_findings(self._snapshots, cluster)):
+                raise RefusedError(f"cluster {cluster.name} cannot take its snapshot", findings)
             new = self._new(cluster, request, self.way(cluster, request))
             new = replace(new, snapshot=snapshot, reindex=reindex, batch_size=request.batch_size)
             paths.append(new if before is None else replace(new, after=paths[-1].id, waits=its_turn(before)))

@@ -67,6 +67,21 @@ def empty_disk_room(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
+def dead_node_is_down(rule_input: RuleInput) -> Iterator[Finding]:
+    """A node that is replaced with `--no-migrate-data` is out of the cluster.
+
+    The rule only warns. The node returns empty, and its shards have one copy less until the engine has rebuilt them.
+    """
+    for node in rule_input.to_stop if rule_input.unsaved else ():
+        if copies := sum(copy.serving for copy in rule_input.seen.copies_on(node.name)):
+            yield warns(
+                node.name,
+                reason="the node is in the cluster, and would return with an empty disk",
+                evidence=f"it serves {copies} shard copies, which would be rebuilt from others",
+                remedy="evacuate it first: leave out --no-migrate-data, which the page calls 'The node is dead'",
+            )
+
+
 def disk_room(rule_input: RuleInput) -> Iterator[Finding]:
     """The other nodes of the tier stay below 80 % with the data of an evacuated node.
 

@@ -25,6 +25,7 @@ from shardlift.server.web.views.nodes import planned
 from shardlift.server.web.views.standing import Standing, Work
 from shardlift.server.web.views.words import release
 from shardlift.server.web.visitors import Visit, Visitor, done
+from shardlift.service.path_starts import snapshot_findings
 from shardlift.service.requests import HopReport, UpgradeRequest
 from shardlift.service.service import Service
 from shardlift.service.sessions import Role
@@ -98,6 +99,9 @@ async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, A
             visit.require(Role.OPERATOR)  # this check works on the hosts
         try:
             hops = await checked(service, cluster, request_of(service, cluster, form))
+            if form["snapshot"] == "yes":
+                found = (*hops[0].check.findings, *await snapshot_findings(service.snapshots, cluster))
+                hops = (replace(hops[0], check=replace(hops[0].check, findings=found)), *hops[1:])
         except ShardliftError as error:
             form.refuse(visit, error, *FIELDS)
     strategies = {
@@ -118,7 +122,7 @@ async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, A
     if any(one.id == goal.id for one, _ in offered):
         form.values = {**form.values, "image": goal.reference}
     findings, plan = [one for hop in hops for one in hop.check.findings], hops[0].check.plan
-    facts = verdict.costs(standing, [hop.check for hop in hops], node_s)
+    facts = verdict.costs(standing, [hop.check for hop in hops], node_s, snapshot=form["snapshot"] == "yes")
     wish = f"go to {release(goal.engine, goal.version)}" + (f" in {len(hops)} steps" if len(hops) > 1 else "")
     return values | {
         "lead": verdict.verdict(standing, wish, findings, facts, goal.reference),

@@ -101,7 +101,8 @@ def rules(task: Task) -> Iterator[tuple[str, str]]:
     """Yield how the task goes from node to node."""
     most, policy = max(map(len, task.plan.batches), default=1), task.policy
     yield "Order", "One node at a time" if most == 1 else f"Up to {most} nodes at a time"
-    yield "The data of a node", STRATEGIES[task.strategy][0]
+    emptied = task.strategy.keeps_data and any(node.fresh_data for node in task.plan.nodes)
+    yield "The data of a node", "It is rebuilt from the other copies" if emptied else STRATEGIES[task.strategy][0]
     if policy.operated:
         yield "On the hosts", "A person works there" if policy.by_hand else "Your program works there"
     if policy.canary:

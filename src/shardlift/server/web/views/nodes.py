@@ -108,9 +108,11 @@ def planned(plan: Plan, batches_s: Sequence[float]) -> Picture:
 
 
 def _moves(node: NodePlan) -> str:
-    if node.repair:
-        return "is repaired"
-    return text("gives {}", size(node.leaving.size_bytes)) if node.leaving and node.leaving.copies else "keeps its data"
+    if node.leaving and node.leaving.copies:
+        return text("gives {}", size(node.leaving.size_bytes))
+    if node.fresh_data or node.host:
+        return "returns empty"
+    return "is repaired" if node.repair else "keeps its data"
 
 
 def _expected(standing: Standing, task: Task, guess_s: Sequence[float]) -> dict[str, Span]:

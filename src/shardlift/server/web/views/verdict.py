@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from urllib.parse import urlencode
 
 from shardlift.hosts.kinds import kind_of
-from shardlift.model import ALLOCATION_ENABLE, Cluster, Finding, Severity
+from shardlift.model import ALLOCATION_ENABLE, Cluster, Finding, Forecast, Plan, Severity
 from shardlift.planning.guess import batches_s, guess_s
 from shardlift.readable import folded
 from shardlift.server.web.views.cluster_lead import last_snapshot
@@ -17,6 +17,7 @@ from shardlift.server.web.views.words import about, between, count, rich, senten
 from shardlift.service.requests import CheckReport
 
 _REQUEST = re.compile(r"`?((?:PUT|POST|DELETE) [\w%*,./?=&-]+(?: \{.*\})?)`?")
+_WAY_BACK = "Way back: a snapshot"
 _NUMBERS = ("no", "one", "two", "three", "four", "five")
 
 Found = Mapping[str, str]
@@ -50,7 +51,7 @@ def things(number: int) -> str:
 
 def verdict(standing: Standing, wish: str, findings: Iterable[Finding], facts: Sequence[Fact], image: str = "") -> Lead:
     """Return the card without its button. `wish` continues "books can ...". `image`: the target of an upgrade."""
-    blocks, to_mind, _ = sorted_out(standing.cluster, findings)
+    blocks, to_mind, warnings = sorted_out(standing.cluster, findings)
     name = standing.cluster.name
     if blocks:
         headline = text("{} cannot {} yet. Fix {} first", name, wish, things(len(blocks)))
@@ -63,6 +64,9 @@ def verdict(standing: Standing, wish: str, findings: Iterable[Finding], facts: S
         return Lead(
             State.YOU, headline, "Otherwise a node does not start. Nothing has started.", (), tuple(facts), todo
         )
+    if alive := next((one for one in warnings if one["rule"] == "dead_node_is_down"), None):
+        headline = text("{} can {}, but it is not dead", name, wish)
+        return Lead(State.YOU, headline, "Nothing has started.", (), tuple(facts), (_todo(standing, alive, image),))
     detail = "Shardlift has found nothing to fix. Nothing has started."
     return Lead(State.OK, text("{} can {} now", name, wish), detail, facts=tuple(facts))
 
@@ -77,7 +81,7 @@ def _todo(standing: Standing, found: Found, image: str) -> Todo:
     buttons: tuple[Button, ...] = ()
     if standing.cluster.id:  # otherwise Shardlift has only looked at the cluster
         then = urlencode({"image": image})
-        if rule == "indices_backed_up":
+        if rule == "indices_backed_up" and "shardlift snapshot create" in found["remedy"]:
             buttons = (Button("Take a snapshot", f"{url}/snapshots"),)
         elif rule == "index_compatible" and image:
             buttons = (Button("Rebuild old indices", f"{url}/rebuild?{then}"),)
@@ -89,8 +93,13 @@ def _todo(standing: Standing, found: Found, image: str) -> Todo:
     return Todo(_title(standing, found), words, request[1] if request else "", buttons)
 
 
-def costs(standing: Standing, reports: Sequence[CheckReport], node_s: float | None) -> tuple[Fact, ...]:
-    """Return what the plans of these hops need. `node_s`: the time of a node in the cluster's last task."""
+def costs(
+    standing: Standing, reports: Sequence[CheckReport], node_s: float | None, *, snapshot: bool = False
+) -> tuple[Fact, ...]:
+    """Return what the plans of these hops need.
+
+    `node_s`: the time of a node in the cluster's last task. `snapshot`: Shardlift takes one first.
+    """
     plans = [report.plan for report in reports if report.plan is not None]
     if not plans:
         return ()
@@ -105,13 +114,30 @@ def costs(standing: Standing, reports: Sequence[CheckReport], node_s: float | No
     else:
         low_s, high_s = guess_s(sum(len(plan.batches) for plan in plans), moved)
         time = Fact("Time", between(low_s, high_s), f"A guess{people}")
-    giving = [node for node in plans[0].nodes if node.leaving is not None and node.leaving.copies]
-    source = "Each node keeps its data" if not giving else f"From {count(len(giving), 'node')}"
     return (
         time,
         Fact(
             "Nodes that answer", f"At least {nodes - most} of {nodes}", "Clients must try another node if one is away"
         ),
-        Fact("Data to move", size(moved), "Only from the first node" if canary and len(giving) == 1 else source),
-        last_snapshot(reports[0].snapshots, standing, "Way back: a snapshot"),
+        _data(standing, plans[0], reports[0].forecast, moved),
+        Fact(_WAY_BACK, "Taken first", "No node stops until it is complete")
+        if snapshot
+        else last_snapshot(reports[0].snapshots, standing, _WAY_BACK),
     )
+
+
+def _data(standing: Standing, plan: Plan, forecast: Forecast | None, moved: int) -> Fact:
+    """Return how many bytes travel, and from where."""
+    giving = [node for node in plan.nodes if node.leaving is not None and node.leaving.copies]
+    empty = [node.name for node in plan.nodes if node.fresh_data or node.host]
+    if giving:
+        only_canary = len(giving) == 1 and any(node.canary for node in plan.nodes)
+        source = "Only from the first node" if only_canary else f"From {count(len(giving), 'node')}"
+    elif empty:
+        filled = [one for one in (forecast.nodes if forecast else ()) if one.name in empty]
+        moved, copies = moved + sum(one.rebuilt_bytes for one in filled), sum(one.rebuilt for one in filled)
+        source = f"{standing.names.short(empty[0])} returns" if len(empty) == 1 else f"{len(empty)} nodes return"
+        source += f" empty; {count(copies, 'copy is', 'copies are')} rebuilt from others" if copies else " empty"
+    else:
+        source = "Each node keeps its data"
+    return Fact("Data to move", size(moved), source)
