@@ -76,6 +76,12 @@ class RefusedError(ShardliftError):
         return super().as_dict() | {"findings": [finding.as_dict() for finding in self.findings]}
 
 
+class NotPermittedError(ShardliftError):
+    """The caller lacks the right for this."""
+
+    code = "not_permitted"
+
+
 class NotFoundError(ShardliftError):
     """There is no such cluster, image, project, node or task."""
 

@@ -24,7 +24,7 @@ from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import HookStore
 from shardlift.store.journal import Journal
 from shardlift.store.keys import token_digest
-from shardlift.store.sessions import SessionRow, SessionStore
+from shardlift.store.sessions import SessionRow, SessionStore, Whose
 from shardlift.store.snapshots import Note, SnapshotStore
 from shardlift.store.sqlite import open_database
 from shardlift.store.store import Store, begin_removal, require_idle, set_created
@@ -174,23 +174,32 @@ async def test_readers_see_that_a_retry_begins_the_other_nodes_of_the_batch_agai
 @pytest.mark.databases
 async def test_of_too_many_sessions_those_that_end_first_go(lab: Lab) -> None:
     store, now = SessionStore(lab.service.store.database), lab.clock.now()
-    digest = token_digest((await lab.service.create_project("one")).token)
+    key = await lab.service.create_project("one")
     rows = [
-        SessionRow(name * 64, "session", None, 1, "me", digest, now + timedelta(hours=at + 1))
+        SessionRow(
+            name * 64, "session", None, 1, name, token_digest(key.token), now + timedelta(hours=at + 1), ak=key.ak
+        )
         for at, name in enumerate("abc")
     ]
     for row in rows:
-        await store.add(row, now, most=9, most_of_one=2)
+        await store.add(row, now, most_of_one=2, most_of_link=9)
     assert [await store.find(row.token_sha256, now) for row in rows] == [None, *rows[1:]]
     assert [await store.remove(rows[1].token_sha256) for _ in range(2)] == [True, False]
     assert await store.find(rows[2].token_sha256, now + timedelta(hours=4)) is None
     wall = SessionRow("wall", "screen", None, 1, "guest of ann", "", now + timedelta(hours=1))
-    await store.add(wall, now, most=10, most_of_one=10)
+    await store.add(wall, now, most_of_one=10, most_of_link=10)
     await store.prolong("wall", now + timedelta(days=2))
-    await store.remove_all(["screen"], ("guest of bob", ""))
+    await store.remove_all(["screen"], Whose("", "", "guest of bob"))
     assert await store.find("wall", now + timedelta(days=1)) is not None
-    await store.remove_all(["screen"], ("guest of ann", ""))
+    await store.remove_all(["screen"], Whose("", "owner", "guest of ann"))
     assert await store.find("wall", now) is None
+    for at, (name, link) in enumerate((("w", "other"), ("x", "link"), ("y", "link"), ("z", "link")), 1):
+        guest = replace(rows[0], token_sha256=name, kind="guest", link_sha256=link, until=now + timedelta(hours=at))
+        await store.add(guest, now, most_of_one=9, most_of_link=2)
+    whose = Whose(token_digest((await lab.service.keys.rotate(key.ak)).token), "", "")
+    assert {row.token_sha256 for row in await store.of_kinds(["guest"], whose, now)} == {"w", "y", "z"}
+    await store.remove_all(["guest"], whose, "link")
+    assert [row.token_sha256 for row in await store.of_kinds(["guest"], whose, now)] == ["w"]
 
 
 @pytest.mark.databases

@@ -123,7 +123,7 @@ async def test_people_see_only_their_project_and_guests_change_nothing(world: Wo
         page = await client.get(f"/tasks/{task.id}")
         names = {"task_id": task.id, "name": world.cluster.name, "action": "pause", "kind": "restart"}
         paths = {route.path for part in routes.PARTS for route in part.routes if "POST" in route.methods}
-        for path in paths - {"/sign-in", "/sign-out", "/clusters/{name}/upgrade/plan"}:
+        for path in paths - {"/sign-in", "/sign-out", "/enter/{link}", "/clusters/{name}/upgrade/plan"}:
             answer = await client.post(path.format_map(defaultdict(lambda: "x", names)), data={"csrf": csrf_of(page)})
             assert (answer.status_code, "may only look here" in answer.text) == (403, True), path
         assert len(paths) > 20
@@ -338,7 +338,7 @@ async def test_a_guest_has_a_limited_number_of_open_pages_and_sessions(world: Wo
     pages = world.api.app.state.pages
     async with signed_in(world, Role.VIEWER, world.mine.project_id) as client, AsyncExitStack() as others:
         for _ in range(500):
-            others.enter_context(pages.slot(f"{world.mine.project_id} ann"))
+            others.enter_context(pages.slot(Person("ann", Role.VIEWER, world.mine.project_id).counted))
         answer = await client.get("/live/overview")
         assert (answer.status_code, "pages of this person are open" in answer.text) == (429, True)
 
@@ -346,6 +346,6 @@ async def test_a_guest_has_a_limited_number_of_open_pages_and_sessions(world: Wo
     owner, guest = f"owner of {world.mine.ak}", f"guest of {world.mine.ak}"
     for number, person in enumerate((owner, *[guest] * 4)):
         row = SessionRow(f"{world.mine.ak} {number}", "session", None, 1, person, "", now + timedelta(hours=number + 1))
-        await store.add(row, now, most=10_000, most_of_one=3)
+        await store.add(row, now, most_of_one=3, most_of_link=3)
     left = [await store.find(f"{world.mine.ak} {number}", now) is not None for number in range(5)]
     assert left == [True, False, True, True, True], "the oldest session of the guest is gone, and no other"

@@ -23,11 +23,13 @@ _DAY_S = 24 * 3600
 def create(
     context: typer.Context,
     name: Annotated[str, typer.Option(help="What the key is for.")] = "",
+    viewer: Annotated[bool, typer.Option("--viewer", help="The key may only look, as a dashboard does.")] = False,
     project: Project = None,
     as_json: AsJson = False,
 ) -> None:
     """Create another key for a project. Shardlift shows its secrets only once."""
-    print_made(context, client_of(context).post("keys", body={"name": name}, project=project), as_json=as_json)
+    body = {"name": name, **({"viewer": True} if viewer else {})}  # an older server refuses this field
+    print_made(context, client_of(context).post("keys", body=body, project=project), as_json=as_json)
 
 
 @app.command("list")
@@ -42,7 +44,7 @@ def list_(context: typer.Context, project: Project = None, as_json: AsJson = Fal
             one["ak"],
             one["name"],
             one["project"],
-            "administrator" if one["administrator"] else "project",
+            "administrator" if one["administrator"] else "viewer" if one.get("viewer") else "project",
             *map(moment, (one["created_at"], one["last_used_at"], one["previous_until"])),
         )
         for one in found["keys"]

@@ -31,7 +31,7 @@ class RequestList(BaseModel):
 async def _emulation(request: Request, caller: SignedIn) -> Emulation:
     """Return the emulation if the caller is of its own project, or has more rights."""
     found = cast("Emulation", request.app.state.emulation)
-    if found.account is None or (caller.rights is Rights.PROJECT and caller.project_id != found.account.project_id):
+    if found.account is None or (caller.rights <= Rights.PROJECT and caller.project_id != found.account.project_id):
         raise ApiError(NOT_PERMITTED)
     return found
 

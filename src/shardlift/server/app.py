@@ -16,8 +16,9 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from shardlift import __version__
 from shardlift.cache import Cache
 from shardlift.clock import Clock
-from shardlift.errors import ShardliftError
+from shardlift.errors import NotPermittedError, ShardliftError
 from shardlift.server import metrics, native
+from shardlift.server.audit import CODE
 from shardlift.server.auth.callers import authenticate, css_caller
 from shardlift.server.bare_app import api_error, bare_app, operation_id, shardlift_error
 from shardlift.server.css import clusters as css_clusters
@@ -26,7 +27,7 @@ from shardlift.server.css import snapshots as css_snapshots
 from shardlift.server.css import upgrades as css_upgrades
 from shardlift.server.css.pages import DetailPages
 from shardlift.server.docs import CSS_ERRORS, NATIVE_ERRORS, install_docs
-from shardlift.server.errors import ApiError
+from shardlift.server.errors import NOT_PERMITTED, ApiError
 from shardlift.server.waiting import Waiting
 from shardlift.server.web import errors as page_errors
 from shardlift.server.web import routes as page_routes
@@ -106,4 +107,6 @@ class Polls:
 
 async def _page_error(request: Request, error: Exception) -> Response:
     assert isinstance(error, PageError)
+    if isinstance(error, NotPermittedError):
+        request.scope[CODE] = NOT_PERMITTED.code
     return page_errors.error_page(request, error, error.status)

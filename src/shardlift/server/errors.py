@@ -20,6 +20,7 @@ from shardlift.errors import (
     FencedError,
     HookError,
     NotFoundError,
+    NotPermittedError,
     RefusedError,
     ShardliftError,
     UsageError,
@@ -119,6 +120,7 @@ _ANSWERS: tuple[tuple[type[ShardliftError], Row, HTTPStatus], ...] = (
     (NotFoundError, NO_ACCESS, HTTPStatus.NOT_FOUND),
     (AgencyNameError, BAD_AGENCY, HTTPStatus.BAD_REQUEST),
     (AgencyDeniedError, NOT_PERMITTED, HTTPStatus.FORBIDDEN),
+    (NotPermittedError, NOT_PERMITTED, HTTPStatus.FORBIDDEN),
     (UsageError, BAD_PARAMETER, HTTPStatus.BAD_REQUEST),
     (EngineError, NOT_UPGRADABLE, HTTPStatus.BAD_GATEWAY),  # the request is fine, but the cluster is not
     (DriverError, SERVER_ERROR, HTTPStatus.BAD_GATEWAY),

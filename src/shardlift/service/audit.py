@@ -13,6 +13,7 @@ from dataclasses import asdict, dataclass
 from datetime import timedelta
 
 from shardlift.clock import Clock
+from shardlift.errors import NotPermittedError
 from shardlift.service.requests import Page
 from shardlift.store.audit import AuditRow, AuditStore
 from shardlift.store.audit_chain import Verified
@@ -27,7 +28,10 @@ _act: ContextVar[Act | None] = ContextVar("shardlift_act", default=None)
 
 @dataclass(slots=True)
 class Act:
-    """One call or command while it runs. `actor`: an access key, or `user:NAME` for the command line."""
+    """One call or command while it runs. `actor`: an access key, or `user:NAME` for the command line.
+
+    `administrator`: whether the caller has proven these rights. It is no part of the record.
+    """
 
     door: str
     actor: str = ""
@@ -38,6 +42,7 @@ class Act:
     cluster_id: str = ""
     task_id: str = ""
     subject: str = ""
+    administrator: bool = False
 
 
 @contextmanager
@@ -52,6 +57,13 @@ def acting(act: Act) -> Iterator[Act]:
 
 def current_act() -> Act | None:
     return _act.get()
+
+
+def require_administrator(what: str) -> None:
+    """Raise NotPermittedError unless the caller is one. Work without a caller goes on: somebody has allowed it."""
+    act = _act.get()
+    if act is not None and not act.administrator:
+        raise NotPermittedError(f"only an administrator may {what}", remedy="ask one, or use an administrator's key")
 
 
 def note(
@@ -86,7 +98,8 @@ class Audit:
         """Write the record. Now and then, the same transaction removes old and surplus records."""
         now = self._clock.now()
         signin = act.action == SIGN_IN
-        row = AuditRow(id=0, at=now, signin=signin, outcome=outcome, code=code, **asdict(act))
+        said = {name: value for name, value in asdict(act).items() if name != "administrator"}
+        row = AuditRow(id=0, at=now, signin=signin, outcome=outcome, code=code, **said)
         await self._store.add(row, records_max=self._records_max, before=now - self._age)
 
     async def list(

@@ -86,8 +86,17 @@ class Keys:
         if await self._store.add_first(project_id, name, new, self._clock.now(), lambda: stage(made)):
             note("project.create", project_id=project_id, subject=name)
 
-    async def create(self, project_id: str, name: str = "", *, administrator: bool = False) -> Credentials:
-        """Make one more key of a project. Only this answer has its secrets."""
+    async def create(
+        self, project_id: str, name: str = "", *, administrator: bool = False, viewer: bool = False
+    ) -> Credentials:
+        """Make one more key of a project. Only this answer has its secrets. `viewer`: it may only look."""
+        if administrator and viewer:
+            raise UsageError(
+                "a key that may only look cannot be an administrator's",
+                field="viewer",
+                value=viewer,
+                remedy="leave out `viewer` or `administrator`",
+            )
         if len(name) > _NAME_MAX or not name.isprintable():
             raise UsageError(
                 f"a key's name has at most {_NAME_MAX} printable characters",
@@ -95,15 +104,18 @@ class Keys:
                 value=name,
                 remedy="choose another",
             )
-        return await self._add(project_id, _new_secrets(), name, administrator=administrator)
+        return await self._add(project_id, _new_secrets(), name, administrator=administrator, viewer=viewer)
 
     async def add(self, project_id: str, ak: str, sk: str, token: str) -> Credentials:
         """Add a key with these secrets. Only for emulators and tests, whose keys everybody may know."""
         return await self._add(project_id, NewSecrets(ak, sk, token), "")
 
-    async def _add(self, project_id: str, new: NewSecrets, name: str, *, administrator: bool = False) -> Credentials:
+    async def _add(
+        self, project_id: str, new: NewSecrets, name: str, *, administrator: bool = False, viewer: bool = False
+    ) -> Credentials:
         note("key.create", project_id=project_id, subject=new.ak)
-        project = await self._store.add(project_id, new, name, self._clock.now(), administrator=administrator)
+        now = self._clock.now()
+        project = await self._store.add(project_id, new, name, now, administrator=administrator, viewer=viewer)
         return _credentials(project_id, project, new)
 
     async def list(self, project_id: str | None = None) -> tuple[KeyRow, ...]:

@@ -2,11 +2,16 @@
 
 A rotation of the master key first puts the new master key into the file, and then encrypts all secrets again in one
 transaction. So a new access key is either in the database before that, or encrypted with the new master key.
+
+An older process on the same database does not know viewers' keys, and would take one for an ordinary key. So it must
+not recognise their secrets: the stored SK begins with a random text that the key's user lacks, and the stored digest of
+the token begins with a dash. Such a process can still revoke the key, and encrypt it again.
 """
 
 from __future__ import annotations
 
 import hashlib
+import secrets
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -48,6 +53,7 @@ class KeyRow:
     last_used_at: datetime | None
     previous_until: datetime | None
     administrator: bool = False
+    viewer: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +71,7 @@ class Key:
     token_sha256: str = ""
     previous_token_sha256: str | None = None
     administrator: bool = False
+    viewer: bool = False
 
     def sks(self, now: datetime) -> tuple[str, ...]:
         """Return the secrets that count at `now`, the newest first."""
@@ -100,14 +107,12 @@ class KeyStore:
         async with self.database.write() as connection:
             rows = (await connection.execute(select(access_key))).all()
             for row in rows:
-                opened = self._secrets(row)
-                previous = (
-                    None if opened.previous_sk is None else self.encryption.encrypt(opened.previous_sk, _row(row.ak))
-                )
+                key = self._secrets(row)
+                previous = key.previous_sk and self._encrypted(row.ak, key.previous_sk, viewer=row.viewer)
                 await connection.execute(
                     update(access_key)
                     .where(access_key.c.ak == row.ak)
-                    .values(secret=self.encryption.encrypt(opened.sk, _row(row.ak)), previous_secret=previous)
+                    .values(secret=self._encrypted(row.ak, key.sk, viewer=row.viewer), previous_secret=previous)
                 )
             await reencrypt_clusters(connection, self.encryption)
         return len(rows)
@@ -121,6 +126,7 @@ class KeyStore:
         *,
         project_name: str | None = None,
         administrator: bool = False,
+        viewer: bool = False,
     ) -> str:
         """Write a key, and a new project if `project_name` is set. Returns the project's name."""
         async with self.database.write() as connection:
@@ -142,7 +148,7 @@ class KeyStore:
                     value=owner,
                     remedy="revoke an unused one; `shardlift key list` shows when each key was last used",
                 )
-            await self._insert(connection, project_id, new, name, at, administrator=administrator)
+            await self._insert(connection, project_id, new, name, at, administrator=administrator, viewer=viewer)
             return str(owner)
 
     async def add_first(
@@ -170,16 +176,18 @@ class KeyStore:
         at: datetime,
         *,
         administrator: bool,
+        viewer: bool = False,
     ) -> None:
         await connection.execute(
             insert(access_key).values(
                 ak=new.ak,
                 project_id=project_id,
                 name=name,
-                secret=self.encryption.encrypt(new.sk, _row(new.ak)),
-                token_sha256=token_digest(new.token),
+                secret=self._encrypted(new.ak, new.sk, viewer=viewer),
+                token_sha256=_stored_digest(new.token, viewer=viewer),
                 created_at=at,
                 administrator=administrator,
+                viewer=viewer,
             )
         )
 
@@ -201,8 +209,8 @@ class KeyStore:
                 update(access_key)
                 .where(access_key.c.ak == new.ak)
                 .values(
-                    secret=self.encryption.encrypt(new.sk, _row(new.ak)),
-                    token_sha256=token_digest(new.token),
+                    secret=self._encrypted(new.ak, new.sk, viewer=row.viewer),
+                    token_sha256=_stored_digest(new.token, viewer=row.viewer),
                     previous_secret=row.secret if overlaps else None,
                     previous_token_sha256=row.token_sha256 if overlaps else None,
                     previous_until=until if overlaps else None,
@@ -237,15 +245,16 @@ class KeyStore:
 
     async def find_token(self, token: str, at: datetime) -> tuple[Key, datetime | None] | None:
         """Return the key, without secrets, of a token that counts at `at`, and when the token ends (None: never)."""
-        digest = token_digest(token)
+        digests = [_stored_digest(token, viewer=viewer) for viewer in (False, True)]
         query = select(access_key).where(
-            or_(access_key.c.token_sha256 == digest, access_key.c.previous_token_sha256 == digest)
+            or_(access_key.c.token_sha256.in_(digests), access_key.c.previous_token_sha256.in_(digests))
         )
         async with self.database.read() as connection:
             row = (await connection.execute(query)).one_or_none()
         if row is None:
             return None
-        found = Key(row.ak, row.project_id, "", None, None, digest, None, row.administrator)
+        digest = _stored_digest(token, viewer=row.viewer)
+        found = Key(row.ak, row.project_id, "", None, None, digest, None, row.administrator, row.viewer)
         if row.token_sha256 == digest:
             return found, None
         return (found, row.previous_until) if at < row.previous_until else None
@@ -266,17 +275,25 @@ class KeyStore:
                 .values(previous_secret=None, previous_token_sha256=None, previous_until=None)
             )
 
+    def _encrypted(self, ak: str, sk: str, *, viewer: bool) -> str:
+        return self.encryption.encrypt(f"{secrets.token_hex(20)} {sk}" if viewer else sk, _row(ak))
+
+    def _opened(self, row: Row[Any], encrypted: str) -> str:
+        stored = self.encryption.open(encrypted, _row(row.ak))
+        return stored.rpartition(" ")[2] if row.viewer else stored
+
     def _secrets(self, row: Row[Any]) -> Key:
         previous = row.previous_secret
         return Key(
             row.ak,
             row.project_id,
-            self.encryption.open(row.secret, _row(row.ak)),
-            None if previous is None else self.encryption.open(previous, _row(row.ak)),
+            self._opened(row, row.secret),
+            None if previous is None else self._opened(row, previous),
             row.previous_until,
             row.token_sha256,
             row.previous_token_sha256,
             row.administrator,
+            row.viewer,
         )
 
     # agencies
@@ -325,6 +342,11 @@ class KeyStore:
 def token_digest(token: str) -> str:
     """Return the digest that we store instead of the token. A token has 256 random bits, so it needs no salt."""
     return hashlib.sha256(token.encode()).hexdigest()
+
+
+def _stored_digest(token: str, *, viewer: bool) -> str:
+    digest = token_digest(token)
+    return f"-{digest[1:]}" if viewer else digest
 
 
 def _row(ak: str) -> str:

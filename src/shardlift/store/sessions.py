@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from datetime import datetime
 
-from sqlalchemy import delete, func, insert, or_, select, update
+from sqlalchemy import ColumnElement, and_, delete, func, insert, or_, select, true, update
 
-from shardlift.store.codec import from_row
+from shardlift.store.codec import from_row, to_row
 from shardlift.store.database import Database
 from shardlift.store.tables import access_key, session
 
@@ -17,8 +17,9 @@ from shardlift.store.tables import access_key, session
 class SessionRow:
     """A session, or a link that opens one. By `kind`, a link (works once) opens a session.
 
-    A share opens those of a guest, and a wall those of a screen; both work until they end.
+    A share opens those of a guest, and a wall those of a screen; `link_sha256` then names it.
     `project_id`: None for all projects. `key_sha256`: digest of the access key's token with which the session ends.
+    `ak`: that key, which the store finds by itself. `account`: whose row it is if there is no key.
     """
 
     token_sha256: str
@@ -28,44 +29,80 @@ class SessionRow:
     person: str
     key_sha256: str
     until: datetime
+    account: str = ""
+    link_sha256: str = ""
+    ak: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Whose:
+    """The rows of one key, by the digest of either of its tokens, or else those of one account.
+
+    Older versions write no account, so the `person` decides for their rows.
+    """
+
+    key_sha256: str
+    account: str
+    person: str
+
+    def rows(self) -> ColumnElement[bool]:
+        if not self.key_sha256:
+            by_name = and_(session.c.account == "", session.c.person == self.person)
+            by_account = [session.c.account == self.account] if self.account else []
+            return and_(session.c.key_sha256 == "", or_(by_name, *by_account))
+        new, old = access_key.c.token_sha256, access_key.c.previous_token_sha256
+        return or_(
+            session.c.key_sha256 == self.key_sha256,
+            session.c.key_sha256.in_(select(old).where(new == self.key_sha256)),
+            session.c.key_sha256.in_(select(new).where(old == self.key_sha256)),
+        )
 
 
 class SessionStore:
     def __init__(self, database: Database) -> None:
         self._database = database
 
-    async def add(self, row: SessionRow, now: datetime, *, most: int, most_of_one: int) -> None:
+    async def add(self, row: SessionRow, now: datetime, *, most_of_one: int, most_of_link: int) -> None:
         """Write the row, and remove those that have ended. If there are too many, those that end first go.
 
-        `most_of_one`: the most rows of one person. So nobody can sign out all others.
+        `most_of_one`: the most rows of one kind for a key or an account. `most_of_link`: for a shared link. There is no
+        limit for all together, because then one could sign out the others.
         """
-        same = (session.c.person == row.person, session.c.key_sha256 == row.key_sha256, session.c.kind == row.kind)
+        limits = [(most_of_link, session.c.link_sha256 == row.link_sha256)] if row.link_sha256 else []
+        limits.append(
+            (most_of_one, Whose(row.key_sha256, row.account, row.person).rows() & (session.c.kind == row.kind))
+        )
         async with self._database.write() as connection:
             await connection.execute(delete(session).where(session.c.until <= now))
-            for limit, where in ((most_of_one, same), (most, ())):
+            for limit, same in limits:
                 surplus = (
-                    (await connection.scalar(select(func.count()).select_from(session).where(*where)) or 0) + 1 - limit
+                    (await connection.scalar(select(func.count()).select_from(session).where(same)) or 0) + 1 - limit
                 )
                 if surplus > 0:
-                    first = select(session.c.token_sha256).where(*where).order_by(session.c.until).limit(surplus)
+                    first = select(session.c.token_sha256).where(same).order_by(session.c.until).limit(surplus)
                     await connection.execute(delete(session).where(session.c.token_sha256.in_(first)))
-            await connection.execute(insert(session).values(asdict(row)))
+            await connection.execute(insert(session).values(to_row(session, row)))
 
     async def find(self, token_sha256: str, now: datetime) -> SessionRow | None:
         """Return the row if it has not ended, and its access key still counts."""
         return next(iter(await self.find_all([token_sha256], now)), None)
 
     async def find_all(self, digests: Collection[str], now: datetime) -> list[SessionRow]:
-        counts = select(access_key.c.ak).where(
-            or_(
-                access_key.c.token_sha256 == session.c.key_sha256,
-                (access_key.c.previous_token_sha256 == session.c.key_sha256) & (access_key.c.previous_until > now),
-            )
+        return await self._valid(session.c.token_sha256.in_(digests), now)
+
+    async def of_kinds(self, kinds: Collection[str], whose: Whose | None, now: datetime) -> list[SessionRow]:
+        """Return the rows of these kinds that have not ended. `whose` None: anybody's."""
+        return await self._valid(_of_kinds(kinds, whose), now)
+
+    async def _valid(self, wanted: ColumnElement[bool], now: datetime) -> list[SessionRow]:
+        counts = or_(
+            access_key.c.token_sha256 == session.c.key_sha256,
+            (access_key.c.previous_token_sha256 == session.c.key_sha256) & (access_key.c.previous_until > now),
         )
-        query = select(session).where(
-            session.c.token_sha256.in_(digests),
-            session.c.until > now,
-            or_(session.c.key_sha256 == "", counts.exists()),
+        query = (
+            select(session, func.coalesce(access_key.c.ak, "").label("ak"))
+            .outerjoin(access_key, counts)
+            .where(wanted, session.c.until > now, or_(session.c.key_sha256 == "", access_key.c.ak.is_not(None)))
         )
         async with self._database.read() as connection:
             return [from_row(SessionRow, row) for row in await connection.execute(query)]
@@ -74,14 +111,20 @@ class SessionStore:
         async with self._database.write() as connection:
             await connection.execute(update(session).where(session.c.token_sha256 == token_sha256).values(until=until))
 
-    async def remove_all(self, kinds: Collection[str], of: tuple[str, str] | None) -> None:
-        """Delete the rows of these kinds that belong to this person with this key. None: to anybody."""
-        whose = () if of is None else (session.c.person == of[0], session.c.key_sha256 == of[1])
+    async def remove_all(self, kinds: Collection[str], whose: Whose | None, link_sha256: str | None = None) -> None:
+        """Delete the rows of these kinds, or only this link and its sessions. `whose` None: anybody's."""
+        of_link = or_(session.c.token_sha256 == link_sha256, session.c.link_sha256 == link_sha256)
         async with self._database.write() as connection:
-            await connection.execute(delete(session).where(session.c.kind.in_(kinds), *whose))
+            await connection.execute(
+                delete(session).where(_of_kinds(kinds, whose), true() if link_sha256 is None else of_link)
+            )
 
     async def remove(self, token_sha256: str) -> bool:
         """Delete the row, and return whether it was there. Of two requests at once, only one gets True."""
         async with self._database.write() as connection:
             done = await connection.execute(delete(session).where(session.c.token_sha256 == token_sha256))
             return done.rowcount == 1
+
+
+def _of_kinds(kinds: Collection[str], whose: Whose | None) -> ColumnElement[bool]:
+    return and_(session.c.kind.in_(kinds), true() if whose is None else whose.rows())

@@ -76,6 +76,8 @@ access_key = Table(
     Column("created_at", UtcTime, nullable=False),
     Column("last_used_at", UtcTime),
     Column("administrator", Boolean, nullable=False, server_default=false()),
+    # It may only look. Older processes do not know that, so its secrets are stored in a form that they refuse.
+    Column("viewer", Boolean, nullable=False, server_default=false()),
     # The old secrets after a rotation. They are valid until `previous_until`.
     Column("previous_secret", Text),
     Column("previous_token_sha256", String(64), unique=True),
@@ -104,6 +106,10 @@ session = Table(
     # The session ends with this access key. Empty for none.
     Column("key_sha256", String(64), nullable=False),
     Column("until", UtcTime, nullable=False),
+    # Who has signed in without a key, or has shared the link. Older versions leave it empty.
+    Column("account", String(64), nullable=False, server_default=""),
+    # The shared link with which a guest or a wall has come.
+    Column("link_sha256", String(64), nullable=False, server_default=""),
 )
 
 # Messages about tasks. `next_at`: when to try the next time; none once the message was sent or given up.

@@ -14,7 +14,7 @@ from fastapi import Depends, Path, Request, Security
 from fastapi.security import APIKeyHeader
 
 from shardlift.clock import Clock
-from shardlift.errors import NotFoundError
+from shardlift.errors import NotFoundError, NotPermittedError
 from shardlift.model import Cluster
 from shardlift.server.auth.limits import Limits, ThrottledError
 from shardlift.server.auth.signing import Claim, SignatureError, WireRequest, check_date, parse_authorization, verify
@@ -30,6 +30,7 @@ from shardlift.server.errors import (
 )
 from shardlift.server.names import is_uuid, site_of
 from shardlift.service.audit import SIGN_IN, current_act
+from shardlift.service.sessions import Role
 from shardlift.store.keys import Key
 
 if TYPE_CHECKING:
@@ -42,6 +43,13 @@ _BODY_HEADERS = {b"content-length", b"transfer-encoding"}  # without them, a req
 _SHOWN_OF_UNKNOWN = 6
 _USER_HEADER = "x-shardlift-user"
 _USER_MAX = 64
+# Besides GET, a viewer's key may use only these routes. So a new route is closed to it, unless it reads.
+_OF_VIEWERS = {
+    "/api/v1/clusters/{cluster}/checks",
+    "/api/v1/clusters/{cluster}/plan",
+    "/api/v1/clusters/{cluster}/route/checks",
+    "/api/v1/page-links",
+}
 
 _log = structlog.get_logger(__name__)
 
@@ -62,9 +70,19 @@ _TOKEN_HEADER = APIKeyHeader(
 class Rights(IntEnum):
     """What a caller may do. Each level includes those before it (docs/decisions/rights.md)."""
 
+    VIEWER = 0
     PROJECT = 1
     ADMINISTRATOR = 2
     OWNER = 3
+
+    @classmethod
+    def of(cls, key: Key) -> Rights:
+        return cls.VIEWER if key.viewer else cls.ADMINISTRATOR if key.administrator else cls.PROJECT
+
+    @property
+    def role(self) -> Role:
+        """The same level on the page."""
+        return Role.OPERATOR if self is Rights.PROJECT else Role[self.name]
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +90,8 @@ class Caller:
     """An authenticated request, with the project of its key and its whole body.
 
     `scope`: the project that the request may see, or None for all projects. Only administrators can choose it, in the
-    native API. `token`: a digest, by which a waiting request notices that its key is no longer valid.
+    native API. `token`: a digest, by which a waiting request notices that its key is no longer valid. `ak`: that
+    key. The owner of the home has neither.
     """
 
     service: Service
@@ -82,6 +101,7 @@ class Caller:
     scope: str | None = field(kw_only=True)
     rights: Rights = field(default=Rights.PROJECT, kw_only=True)
     token: str = field(default="", kw_only=True)
+    ak: str = field(default="", kw_only=True)
 
     def at(self, cluster: Cluster) -> Located:
         """Return the caller with the cluster that the path names."""
@@ -112,19 +132,22 @@ async def authenticate(
     else:
         # Browsers and probes do this. It guesses no key, so it does not count as a refused sign-in.
         raise ApiError(UNAUTHENTICATED, "Neither Authorization nor X-Auth-Token was sent.")
-    act = current_act()
+    act, rights = current_act(), Rights.of(key)
     if act is not None:
-        act.actor, act.project_id = key.ak, key.project_id
+        act.actor, act.project_id, act.administrator = key.ak, key.project_id, rights is Rights.ADMINISTRATOR
     wait_s = limits_of(request).keys.take(key.ak)
     if wait_s:
         raise ThrottledError(wait_s, "This key asks too often.")
     service.keys.used(key.ak)
     structlog.contextvars.bind_contextvars(project_id=key.project_id)
+    if rights is Rights.VIEWER and request.method != "GET" and request.scope["route"].path not in _OF_VIEWERS:
+        raise NotPermittedError("this key may only look", remedy="use a key that was created without --viewer")
     if body is None:
         body = await read_body(request)
-    rights = Rights.ADMINISTRATOR if key.administrator else Rights.PROJECT
     clock = cast("Clock", request.app.state.clock)
-    return Caller(service, clock, key.project_id, body, scope=key.project_id, rights=rights, token=key.token_sha256)
+    return Caller(
+        service, clock, key.project_id, body, scope=key.project_id, rights=rights, token=key.token_sha256, ak=key.ak
+    )
 
 
 def _is_owner(request: Request, token: str) -> bool:
@@ -136,6 +159,7 @@ async def _owner(service: Service, request: Request) -> Caller:
     act = current_act()
     if act is not None:
         act.door, act.actor = "command", f"user:{request.headers.get(_USER_HEADER, '')[:_USER_MAX]}"
+        act.administrator = True
     clock = cast("Clock", request.app.state.clock)
     return Caller(service, clock, "", await read_body(request), scope=None, rights=Rights.OWNER)
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Annotated
 
-from fastapi import Depends, Path, Query
+from fastapi import Depends, Path, Query, Request
 from pydantic import Field
 
 from shardlift.errors import NotFoundError, UsageError
@@ -79,6 +79,16 @@ async def located(cluster: ClusterRef, caller: SignedIn) -> Located:
     raise NotFoundError("no such cluster", remedy="GET /api/v1/clusters lists yours")
 
 
+async def of_cluster(request: Request, cluster: ClusterRef, caller: SignedIn) -> Located:
+    """Return the caller's cluster. 403 if a viewer asks for a check that would work on its hosts."""
+    found = await located(cluster, caller)
+    checks = caller.rights is Rights.VIEWER and request.method != "GET"
+    if checks and caller.service.backend.hosts(found.cluster).inspects:
+        message = f"this key may only look, and a check of {found.cluster.name} works on its hosts"
+        raise _forbidden(message, "use a key that was created without --viewer")
+    return found
+
+
 async def administered(cluster: ClusterRef, caller: Administrator) -> Located:
     """Return the cluster, for an administrator."""
     return await located(cluster, caller)
@@ -100,7 +110,7 @@ async def task_of_caller(task_id: Annotated[str, Path(description="Id of the tas
     raise NotFoundError("no such task", remedy="GET /api/v1/clusters/{cluster}/tasks lists a cluster's")
 
 
-OfCluster = Annotated[Located, Depends(located)]
+OfCluster = Annotated[Located, Depends(of_cluster)]
 AdministeredCluster = Annotated[Located, Depends(administered)]
 OwnedCluster = Annotated[Located, Depends(owned)]
 OfTask = Annotated[Task, Depends(task_of_caller)]

@@ -30,6 +30,7 @@ class KeyBody(BaseModel):
 
     name: str = Field(default="", description="What it is for; at most 64 printable characters")
     administrator: bool = Field(default=False, strict=True, description="Whether it may do what administrators may")
+    viewer: bool = Field(default=False, strict=True, description="Whether it may only look")
 
 
 class RotateBody(BaseModel):
@@ -59,6 +60,7 @@ class KeyDocument(Document):
     ak: str = Field(description="The access key's id")
     name: str = Field(description="What it is for")
     administrator: bool = Field(description="Whether it may do what administrators may")
+    viewer: bool = Field(description="Whether it may only look")
     project_id: str = Field(description="Project that it belongs to")
     project: str = Field(description="Name of that project")
     created_at: datetime = Field(description="When it was made, UTC")
@@ -95,9 +97,9 @@ class AuditDocument(Document):
     at: datetime = Field(description="When it was answered, UTC")
     project_id: str = Field(description="The project, empty without one")
     signin: bool = Field(description="Whether it is a refused sign-in")
-    actor: str = Field(description="The access key, or user:NAME for the command line")
+    actor: str = Field(description="The access key, user:NAME for the command line, or person:NAME for the page")
     address: str = Field(description="Address that the request came from")
-    door: str = Field(description="css, native or command")
+    door: str = Field(description="css, native, command or page")
     action: str = Field(description="The requested action, or sign_in for a refused signature or token")
     cluster_id: str = Field(description="The cluster, empty without one")
     task_id: str = Field(description="The task, empty without one")
@@ -136,7 +138,7 @@ async def list_keys(caller: SignedIn) -> KeyList:
 async def create_key(request: Request, response: Response, caller: Administrator) -> CredentialsDocument:
     """Only for administrators. No later answer has the secrets."""
     body = native_parsed(KeyBody, caller.body)
-    made = await caller.service.keys.create(await one_project(caller), body.name, administrator=body.administrator)
+    made = await caller.service.keys.create(await one_project(caller), **body.model_dump())
     return await shown_once(request, response, caller, made)
 
 

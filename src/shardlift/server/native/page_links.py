@@ -10,11 +10,9 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import SignedIn
 from shardlift.server.page_address import page_address
-from shardlift.service.sessions import Person, Role
+from shardlift.service.sessions import OWNER, Person, with_key
 
 router = APIRouter(prefix="/api/v1/page-links", tags=["native"])
-
-_ROLES = {Rights.PROJECT: Role.OPERATOR, Rights.ADMINISTRATOR: Role.ADMINISTRATOR, Rights.OWNER: Role.OWNER}
 
 
 class PageLinkBody(BaseModel):
@@ -22,7 +20,7 @@ class PageLinkBody(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
 
-    person: str = Field(default="", max_length=64, description="Name of the person, for the audit log")
+    person: str = Field(default="", max_length=64, description="Name of the person; the audit log adds the key")
     shared: bool = Field(default=False, description="Whether many users may use it for a week, and only look")
 
 
@@ -36,7 +34,8 @@ async def make_page_link(request: Request, caller: SignedIn) -> PageLink:
     """The link has the rights of the key that asks for it. A shared link only lets people look."""
     body = native_parsed(PageLinkBody, caller.body)
     project_id = None if caller.rights > Rights.PROJECT else caller.project_id
-    person = Person(body.person or "someone", _ROLES[caller.rights], project_id, caller.token)
+    name, account = with_key(body.person or "someone", caller.ak), "" if caller.ak else OWNER
+    person = Person(name, caller.rights.role, project_id, caller.token, caller.ak, account)
     link = await caller.service.sessions.link(person.guest if body.shared else person, shared=body.shared)
     base, only_here = page_address(request)
     if not body.shared:  # who asks can reach this server where they have asked

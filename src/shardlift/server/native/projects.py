@@ -72,7 +72,8 @@ async def shown_once(request: Request, response: Response, caller: Caller, made:
     """Answer with secrets that nothing on the way may keep. The home's own profile has them, if they belong there."""
     response.headers["Cache-Control"] = "no-store"
     shown = replace(made, url=str(request.base_url).rstrip("/"))
-    await keep_profile(caller.service, shown, first=caller.rights is Rights.OWNER)
+    key = await caller.service.keys.find(made.ak)
+    await keep_profile(caller.service, shown, first=caller.rights is Rights.OWNER and not (key and key.viewer))
     return CredentialsDocument.model_validate(shown)
 
 

@@ -8,7 +8,8 @@ from __future__ import annotations
 import asyncio
 import json
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import TypeVar, cast
 from weakref import WeakValueDictionary
@@ -36,7 +37,7 @@ LIVE = "/live"
 _PACE_S, _SLOW_PACE_S, _CROWD_PACE_S, _FEW = 2.0, 6.0, 8.0, 10
 _REST = 20  # for each second of rendering, this many pass before the next one
 _SHARED_S = 1.5
-_STREAM_S, _CHECK_S = 3600.0, 30.0  # then the browser connects again; between two looks at who is still signed in
+_STREAM_S, _CHECK_S = 3600.0, 2.0  # then the browser connects again; between two looks at who is still signed in
 _KEPT = 200
 _BEAT = format_sse_event(event="beat", data_str="")
 SIGNED_OUT = format_sse_event(event="signed-out", data_str="")
@@ -53,8 +54,8 @@ def live_route(router: APIRouter, path: str, events: str = "") -> Callable[[Rout
 
 
 async def _place(visit: Visit) -> AsyncIterator[None]:
-    """Count the open page among those of its person. All who have the same shared link are one person."""
-    with cast("Waiting", visit.request.app.state.pages).slot(f"{visit.person.project_id} {visit.person.name}"):
+    """Count the open page among those of its person. All sign-ins of a key are one person, and so are its guests."""
+    with cast("Waiting", visit.request.app.state.pages).slot(visit.person.counted):
         yield
 
 
@@ -108,7 +109,7 @@ class Renderings:
     """The newest rendering of each page that somebody looks at. Of each page, one rendering at a time."""
 
     def __init__(self, sessions: Sessions) -> None:
-        self._sessions = sessions
+        self._sign_ins = _SignIns(sessions)
         self._newest: Cache[str, Rendered] = Cache(_KEPT)
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._channels: dict[str, _Channel] = {}
@@ -132,50 +133,79 @@ class Renderings:
         """Yield the whole page, then its changes, and a beat if there are none. Ends with the session of `token`."""
         channel = self._channels.get(key)
         if channel is None:
-            channel = self._channels[key] = _Channel(lambda: self.get(key, render), self._sessions)
-        channel.tokens.append(token)
+            channel = self._channels[key] = _Channel(lambda: self.get(key, render))
+        channel.pages += 1
         try:
-            shown = first
-            yield first.event_after(None)
-            while shown.begun_s < first.begun_s + _STREAM_S:
-                now = await channel.next()
-                if now is None or token in channel.signed_out:
-                    yield SIGNED_OUT
-                    return
-                if now.begun_s >= shown.begun_s:
-                    yield now.event_after(shown)
-                    shown = now
+            with self._sign_ins.end_of(token) as ended:
+                shown = first
+                yield first.event_after(None)
+                while shown.begun_s < first.begun_s + _STREAM_S:
+                    coming = channel.next
+                    await asyncio.wait((coming, ended), return_when=asyncio.FIRST_COMPLETED)
+                    if ended.done() or (now := coming.result()) is None:
+                        yield SIGNED_OUT
+                        return
+                    if now.begun_s >= shown.begun_s:
+                        yield now.event_after(shown)
+                        shown = now
         finally:
-            channel.tokens.remove(token)
-            if not channel.tokens:
+            channel.pages -= 1
+            if not channel.pages:
                 channel.close()
                 self._channels.pop(key, None)
 
 
-class _Channel:
-    """Renders one page every few seconds, while anybody looks. `tokens`: the session of each who does."""
+class _SignIns:
+    """Looks whether the people with open pages are still signed in: one query for all, however slow their pages are."""
 
-    def __init__(self, render: Callable[[], Awaitable[Rendered]], sessions: Sessions) -> None:
-        self.tokens: list[str] = []
-        self.signed_out: set[str] = set()
-        self._render = render
+    def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions
-        self._checked_s = time.monotonic()
-        self._newest: asyncio.Future[Rendered | None] = asyncio.get_running_loop().create_future()
-        self._work = asyncio.create_task(self._run())
+        self._open: dict[asyncio.Future[None], str] = {}
+        self._work: asyncio.Task[None] | None = None
 
-    async def next(self) -> Rendered | None:
-        """Return the next rendering. None if the page is gone."""
-        return await asyncio.shield(self._newest)
+    @contextmanager
+    def end_of(self, token: str) -> Iterator[asyncio.Future[None]]:
+        """Yield what is done once this session has ended."""
+        ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._open[ended] = token
+        self._work = self._work or asyncio.create_task(self._run())
+        try:
+            yield ended
+        finally:
+            del self._open[ended]
+            if not self._open and self._work is not None:
+                self._work.cancel()
+                self._work = None
+
+    async def _run(self) -> None:
+        while True:  # until nobody looks
+            await asyncio.sleep(_CHECK_S)
+            asked, known = dict(self._open), set[str]()
+            try:
+                known = set(await self._sessions.find_all(set(asked.values())))
+            except Exception as error:  # noqa: BLE001  (nobody awaits this task: the pages load again, and show the error)
+                _log.warning("sessions_not_read", error=str(error))
+            for ended, token in asked.items():
+                if token not in known and not ended.done():
+                    ended.set_result(None)
+
+
+class _Channel:
+    """Renders one page every few seconds, while any `pages` show it. `next`: the next rendering, None if it is gone."""
+
+    def __init__(self, render: Callable[[], Awaitable[Rendered]]) -> None:
+        self.pages = 0
+        self.next: asyncio.Future[Rendered | None] = asyncio.get_running_loop().create_future()
+        self._render = render
+        self._work = asyncio.create_task(self._run())
 
     async def _run(self) -> None:
         took_s = 0.0
         while True:  # until nobody looks
-            few = len(self.tokens) <= _FEW
+            few = self.pages <= _FEW
             await asyncio.sleep(min(max(_PACE_S, _REST * took_s), _SLOW_PACE_S) if few else _CROWD_PACE_S)
             begun_s = time.monotonic()
             try:
-                await self._check_sessions()
                 now: Rendered | None = await self._render()
             except ShardliftError:
                 now = None  # the task is gone, or the cluster
@@ -183,13 +213,8 @@ class _Channel:
                 _log.exception("page_not_rendered")
                 now = None
             took_s = time.monotonic() - begun_s
-            newest, self._newest = self._newest, asyncio.get_running_loop().create_future()
+            newest, self.next = self.next, asyncio.get_running_loop().create_future()
             newest.set_result(now)
-
-    async def _check_sessions(self) -> None:
-        if time.monotonic() > self._checked_s + _CHECK_S:
-            self._checked_s, tokens = time.monotonic(), set(self.tokens)
-            self.signed_out = tokens - (await self._sessions.find_all(tokens)).keys()
 
     def close(self) -> None:
         self._work.cancel()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import hashlib
 import json
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
@@ -66,7 +67,7 @@ def _person(claims: Mapping[str, Any], settings: Settings) -> Person:
         role = Role.ADMINISTRATOR
     elif groups & settings.names_in("oidc_operators"):
         role = Role.OPERATOR
-    return Person(name, role, None)
+    return Person(name, role, None, account=hashlib.sha256(str(claims["sub"]).encode()).hexdigest())
 
 
 def _provider(request: Request) -> StarletteOAuth2App:

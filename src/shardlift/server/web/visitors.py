@@ -15,7 +15,7 @@ from urllib.parse import parse_qsl, urlsplit
 from fastapi import Depends, Request
 from starlette.responses import RedirectResponse, Response
 
-from shardlift.errors import ShardliftError, UsageError
+from shardlift.errors import NotPermittedError, ShardliftError, UsageError
 from shardlift.model import Cluster, Task
 from shardlift.server.auth.callers import limits_of, read_body
 from shardlift.server.auth.limits import ThrottledError
@@ -42,10 +42,8 @@ class SignInNeededError(PageError):
     status = 401
 
 
-class ForbiddenError(PageError):
+class ForbiddenError(PageError, NotPermittedError):
     """The person may not do this, or the request did not come from our page."""
-
-    code = "not_permitted"
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +70,7 @@ class Visitor:
         if self.person.role is Role.VIEWER:
             raise ForbiddenError(
                 f"{self.person.name} may only look here",
-                remedy="ask an administrator for the role operator, or sign in with a token of the project",
+                remedy="ask an administrator for the role operator, or sign in with a key that may do more",
             )
         raise ForbiddenError(
             f"only {'the owner of the home' if role is Role.OWNER else 'an administrator'} may do this",
@@ -83,6 +81,11 @@ class Visitor:
     def acts(self) -> bool:
         """Return whether the person may do more than look."""
         return self.may(Role.OPERATOR)
+
+    @property
+    def shares(self) -> bool:
+        """Return whether the person may share links. A viewer's key may, but no guest passes a link on."""
+        return self.acts or bool(self.person.key and not self.person.is_guest)
 
     async def cluster(self, ref: str) -> Cluster:
         """Return a cluster that the person may see. Raises NotFoundError."""
@@ -153,17 +156,23 @@ async def visitor(request: Request) -> Visitor:
     person = await service.sessions.find(token) if token else None
     if person is None:
         raise SignInNeededError("you are not signed in", remedy="run `shardlift open`, or paste a token")
-    wait_s = limits_of(request).keys.take(f"{person.project_id} {person.name}")
+    wait_s = limits_of(request).keys.take(person.counted)
     if wait_s:
         raise ThrottledError(wait_s, "This person asks too often.")
     act = current_act()
     if act is not None:
         act.door, act.actor, act.project_id = "page", f"person:{person.name}", person.project_id or ""
-    csrf = hashlib.sha256(f"form {token}".encode()).hexdigest()
+        act.administrator = person.role >= Role.ADMINISTRATOR
+    csrf = csrf_of(token)
     form = await read_form(request) if request.method == "POST" else {}
     if request.method == "POST" and not secrets.compare_digest(form.get("csrf", "").encode(), csrf.encode()):
         raise ForbiddenError("this form is too old", remedy="go back, reload the page, and send it again")
     return Visitor(request, service, person, csrf, form)
+
+
+def csrf_of(token: str) -> str:
+    """Return what each form of this session must return."""
+    return hashlib.sha256(f"form {token}".encode()).hexdigest()
 
 
 async def read_form(request: Request) -> dict[str, str]:

@@ -12,12 +12,14 @@ from shardlift.server.web.routes import (
     node_work,
     overview,
     records,
+    sharing,
     tasks,
     upgrades,
 )
 
 PARTS = tuple(
-    one.router for one in (entry, overview, adding, groups, clusters, upgrades, node_work, tasks, jobs, records)
+    one.router
+    for one in (entry, sharing, overview, adding, groups, clusters, upgrades, node_work, tasks, jobs, records)
 )
 router = APIRouter(include_in_schema=False, default_response_class=HTMLResponse)
 for _part in PARTS:

@@ -1,26 +1,36 @@
-"""The files of the page, signing in and out, and links for colleagues."""
+"""The files of the page, and signing in and out."""
 
 from __future__ import annotations
 
+import re
+import secrets
 from urllib.parse import urlencode
 
 from fastapi import APIRouter, HTTPException, Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
-from shardlift.server.auth.callers import key_of_token
+from shardlift.server.auth.callers import Rights, key_of_token
 from shardlift.server.auth.limits import ThrottledError
 from shardlift.server.errors import ApiError
-from shardlift.server.page_address import page_address
 from shardlift.server.web import provider
 from shardlift.server.web.render import ASSETS, asset, icon, page, shown
 from shardlift.server.web.views.standing import State
-from shardlift.server.web.visitors import Visit, cookie_name, local, read_form, require_host, service_of, set_cookie
-from shardlift.service.sessions import Person, Role
+from shardlift.server.web.visitors import (
+    Visit,
+    Visitor,
+    cookie_name,
+    csrf_of,
+    local,
+    read_form,
+    require_host,
+    service_of,
+    set_cookie,
+)
+from shardlift.service.sessions import Person, Role, with_key
 
 router = APIRouter()
 
 _YEAR_S = 365 * 86_400
-_OF_KEY = 8  # characters that tell keys apart
 
 
 @router.get("/assets/{name}")
@@ -43,43 +53,83 @@ async def ask_to_sign_in(request: Request, next: str = "/") -> HTMLResponse:  # 
     return _sign_in_page(request, next)
 
 
-def _sign_in_page(request: Request, there: str, problem: str = "") -> HTMLResponse:
+def _sign_in_page(request: Request, there: str, problem: str = "", status: int = 200) -> HTMLResponse:
+    """Return the form. Nobody has a session yet, so a cookie of its own has the token that the form must return."""
     known = bool(service_of(request).settings.oidc_issuer)
-    part = shown("sign_in.html", next=local(there), problem=problem, provider=known)
-    return page(None, part, status=401 if problem else 200)
+    proof = _proof(request) or secrets.token_hex(32)
+    part = shown("sign_in.html", next=local(there), problem=problem, provider=known, proof=proof)
+    answer, secure = page(None, part, status=status), request.url.scheme == "https"
+    answer.set_cookie(_form_cookie(request), proof, path="/sign-in", httponly=True, samesite="lax", secure=secure)
+    return answer
+
+
+def _form_cookie(request: Request) -> str:
+    return f"{cookie_name(request)}-form"
+
+
+def _proof(request: Request) -> str:
+    given = request.cookies.get(_form_cookie(request), "")
+    return given if re.fullmatch("[0-9a-f]{64}", given) else ""
 
 
 @router.post("/sign-in")
 async def sign_in(request: Request) -> Response:
     """Sign in with the token of an access key. The session ends with the key."""
     require_host(request)
-    service, form = service_of(request), await read_form(request)
+    service, form, proof = service_of(request), await read_form(request), _proof(request)
+    there = local(form.get("next", ""))
+    ours = proof and secrets.compare_digest(form.get("proof", "").encode(), proof.encode())
+    if not ours and "origin" in request.headers:  # each browser sends it with a form, and a script does not
+        return _sign_in_page(request, there, "This form was too old, or from another site. Paste the token here.", 403)
     try:
         key = await key_of_token(service, request, form.get("token", "").strip())
     except ApiError as error:
         if isinstance(error, ThrottledError):
             raise
         problem = "This token is not known. `shardlift credentials` shows the right one."
-        return _sign_in_page(request, form.get("next", ""), problem)
+        return _sign_in_page(request, there, problem, 401)
     named = next((one.name or one.project for one in await service.keys.list(key.project_id) if one.ak == key.ak), "")
-    role = Role.ADMINISTRATOR if key.administrator else Role.OPERATOR
-    name = f"{named[:40]} (key {key.ak[:_OF_KEY]})"
-    person = Person(name, role, None if key.administrator else key.project_id, key.token_sha256)
-    answer = RedirectResponse(local(form.get("next", "")), 303)
+    project_id = None if key.administrator else key.project_id
+    person = Person(with_key(named, key.ak), Rights.of(key).role, project_id, key.token_sha256, key.ak)
+    present = await _present(request)
+    if present is not None and _must_ask(present.person, person):
+        return RedirectResponse(f"/enter/{await service.sessions.link(person)}?{urlencode({'next': there})}", 303)
+    answer = RedirectResponse(there, 303)
     set_cookie(request, answer, await service.sessions.begin(person))
     return answer
 
 
+async def _present(request: Request) -> Visitor | None:
+    """Return who is signed in with this browser."""
+    token = request.cookies.get(cookie_name(request), "")
+    person = await service_of(request).sessions.find(token) if token else None
+    return None if person is None else Visitor(request, service_of(request), person, csrf_of(token), {})
+
+
+def _must_ask(present: Person, coming: Person) -> bool:
+    """Return whether the browser would become somebody else, or a guest. Any site can lead it to a link."""
+    other = coming.maker != present.maker and coming.role is not Role.OWNER
+    return other or (coming.is_guest and not present.is_guest)
+
+
 @router.get("/enter/{link}")
-async def enter(request: Request, link: str, next: str = "/", guest: str = "") -> Response:  # noqa: A002
-    """Sign in by a link of `shardlift open`, or by a shared one. That one asks before it takes a person's rights."""
+async def enter(request: Request, link: str, next: str = "/") -> Response:  # noqa: A002
+    """Sign in by a link of `shardlift open`, or by a shared one. It asks before it replaces another sign-in."""
     require_host(request)
-    sessions, token = service_of(request).sessions, request.cookies.get(cookie_name(request), "")
-    person = await sessions.find(token) if token and not guest else None
-    if person is not None and person.role > Role.VIEWER and await sessions.is_shared(link):
-        as_guest = f"/enter/{link}?{urlencode({'next': local(next), 'guest': 'yes'})}"
-        return page(None, shown("stay.html", person=person, stay=local(next), as_guest=as_guest))
-    answer, opened = RedirectResponse(local(next), 303), await sessions.open(link)
+    present, coming = await _present(request), await service_of(request).sessions.behind(link)
+    if present is not None and coming is not None and _must_ask(present.person, coming):
+        change = f"/enter/{link}?{urlencode({'next': local(next)})}"
+        return page(present, shown("stay.html", person=present.person, coming=coming, stay=local(next), change=change))
+    return await _entered(request, link, next)
+
+
+@router.post("/enter/{link}")
+async def change_person(visit: Visit, link: str, next: str = "/") -> Response:  # noqa: A002
+    return await _entered(visit.request, link, next)
+
+
+async def _entered(request: Request, link: str, there: str) -> Response:
+    answer, opened = RedirectResponse(local(there), 303), await service_of(request).sessions.open(link)
     set_cookie(request, answer, opened.token, lasts=opened.lasts)
     return answer
 
@@ -102,24 +152,3 @@ async def sign_out(visit: Visit) -> Response:
     answer = RedirectResponse("/sign-in", 303)
     answer.delete_cookie(cookie_name(visit.request))
     return answer
-
-
-@router.post("/share")
-async def share(visit: Visit, next: str = "/") -> HTMLResponse:  # noqa: A002
-    """Show links for people who may only look: one to this page, and one for a wall."""
-    visit.require(Role.OPERATOR)
-    sessions, there = visit.service.sessions, local(next)
-    base, only_here = page_address(visit.request)
-    wall = f"{there}/wall" if there.startswith("/tasks/") else "/wall"
-    links = []
-    for path, lasts in ((there, False), (wall, True)):
-        link = await sessions.link(visit.person.guest, shared=True, wall=lasts)
-        links.append(f"{base}/enter/{link}?{urlencode({'next': path}, safe='/')}")
-    return page(visit, shown("share.html", links=links, only_here=only_here, back=there, person=visit.person))
-
-
-@router.post("/share/end")
-async def end_sharing(visit: Visit) -> HTMLResponse:
-    visit.require(Role.OPERATOR)
-    await visit.service.sessions.end_shared(visit.person)
-    return page(visit, shown("share.html", links=(), only_here=False, back="/", person=visit.person))

@@ -1,0 +1,62 @@
+"""Links for people who may only look: making, listing and ending them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from urllib.parse import urlencode
+
+from fastapi import APIRouter
+from starlette.responses import HTMLResponse, Response
+
+from shardlift.server.page_address import page_address
+from shardlift.server.web.render import page, shown
+from shardlift.server.web.visitors import Visit, Visitor, done, local
+from shardlift.service.sessions import Role
+
+router = APIRouter()
+
+
+def _require_sharing(visit: Visitor) -> None:
+    if not visit.shares:
+        visit.require(Role.OPERATOR)
+
+
+async def _page(visit: Visitor, back: str = "/", made: Sequence[str] = (), *, ended: bool = False) -> HTMLResponse:
+    part = shown(
+        "share.html", made=made, ended=ended, links=await visit.service.sessions.shared(visit.person), back=back,
+        only_here=page_address(visit.request)[1], person=visit.person, now=visit.service.clock.now(),
+    )  # fmt: skip
+    return page(visit, part)
+
+
+@router.get("/share")
+async def show_shared(visit: Visit) -> HTMLResponse:
+    _require_sharing(visit)
+    return await _page(visit)
+
+
+@router.post("/share")
+async def share(visit: Visit, next: str = "/") -> HTMLResponse:  # noqa: A002  (the name in the URL)
+    """Show two new links: one to this page, and one for a wall."""
+    _require_sharing(visit)
+    there, base = local(next), page_address(visit.request)[0]
+    wall = f"{there}/wall" if there.startswith("/tasks/") else "/wall"
+    made = []
+    for path, lasts in ((there, False), (wall, True)):
+        link = await visit.service.sessions.link(visit.person.guest, shared=True, wall=lasts)
+        made.append(f"{base}/enter/{link}?{urlencode({'next': path}, safe='/')}")
+    return await _page(visit, there, made)
+
+
+@router.post("/share/end")
+async def end_sharing(visit: Visit) -> HTMLResponse:
+    _require_sharing(visit)
+    await visit.service.sessions.end_shared(visit.person)
+    return await _page(visit, ended=True)
+
+
+@router.post("/share/{link_id}/end")
+async def end_link(visit: Visit, link_id: str) -> Response:
+    _require_sharing(visit)
+    await visit.service.sessions.end_shared(visit.person, link_id)
+    return done(visit, "/share")

@@ -1,0 +1,17 @@
+"""Keys that may only look, and whose sign-in each session is"""
+
+from __future__ import annotations
+
+import sqlalchemy as sa
+from alembic import op
+
+revision = "0018"
+down_revision = "0017"
+
+
+def upgrade() -> None:
+    # An older process would give such a key an ordinary token at a rotation (see `store.keys`).
+    marked = sa.CheckConstraint("NOT viewer OR token_sha256 LIKE '-%'", name="ck_access_key_viewer")
+    op.add_column("access_key", sa.Column("viewer", sa.Boolean(), marked, server_default=sa.false(), nullable=False))
+    op.add_column("session", sa.Column("account", sa.String(length=64), server_default="", nullable=False))
+    op.add_column("session", sa.Column("link_sha256", sa.String(length=64), server_default="", nullable=False))
