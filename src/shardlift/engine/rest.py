@@ -45,6 +45,7 @@ T = TypeVar("T")
 
 _ANSWERS_WITHIN_S = 2.0
 _ADOPTED_TIMEOUT_S = 10.0
+_OWN_URL_S = 15.0  # a busy host may need seconds for the first TLS connection
 _TIMEOUT_S = 60.0  # for a call to an existing cluster, which may be large and far away
 _STATUS_OK = frozenset({401, 405})  # a password is missing, or Elasticsearch 8 has no root page: HTTP works
 _STATUS_NO_MASTER = 503
@@ -332,6 +333,37 @@ def open_adopted(nodes: Iterable[Node], access: Access) -> RestEngine:
             cluster_uuid=access.cluster_uuid,
         )
     )
+
+
+async def reachable(access: Access, urls: Mapping[str, str]) -> tuple[frozenset[str], frozenset[str]]:
+    """Return the nodes that answer with this login at their own URL, and those that answer at one of `access`.
+
+    `urls`: the URL of each node, by its name.
+    """
+    tls = await asyncio.to_thread(tls_context, access)
+    endpoints = {url: url for url in access.urls} | dict(urls)
+    transport = Transport(endpoints, request_timeout_s=_OWN_URL_S, authorization=access.authorization, tls=tls)
+    try:
+        own, given = await asyncio.gather(
+            asyncio.gather(*(answers_as(transport, name) for name in urls)),
+            asyncio.gather(*(_name_at(transport, url) for url in access.urls)),
+        )
+    finally:
+        await transport.close()
+    return frozenset(name for name, answer in zip(urls, own, strict=True) if answer), frozenset(urls.keys() & given)
+
+
+async def answers_as(transport: Transport, name: str) -> bool:
+    """Return whether the node of this name answers at the URL that the transport has for it."""
+    return await _name_at(transport, name) == name
+
+
+async def _name_at(transport: Transport, endpoint: str) -> str | None:
+    try:
+        (node,) = (await transport.ask_node(endpoint, calls.OWN_NAME, timeout_s=_OWN_URL_S))["nodes"].values()
+        return str(node["name"])
+    except (EngineError, LookupError, TypeError, ValueError, AttributeError):
+        return None
 
 
 async def enter(access: Access) -> tuple[RestEngine, str]:

@@ -91,8 +91,7 @@ class Adoption:
         instead, so that the new one inherits nothing from it.
         """
         from shardlift.engine.access import with_pinned  # noqa: PLC0415  (slow to import)
-        from shardlift.engine.addresses import nodes_behind  # noqa: PLC0415
-        from shardlift.engine.rest import enter  # noqa: PLC0415
+        from shardlift.engine.rest import enter, reachable  # noqa: PLC0415
 
         check_own_name(name)
         before = await self._known(project_id, name)
@@ -110,8 +109,7 @@ class Adoption:
                 raise OtherClusterError(name, await self.free_name(project_id, name), evidence)
             other, before = before, None
         attribute = zone_attribute(settings, members, before.nodes if before else ())
-        behind = await nodes_behind(access, (*urls.values(), *access.urls))
-        answering = {node for node, url in urls.items() if behind.get(url) == node}
+        answering, given = await reachable(access, urls)
         direct = tuple(urls[name] for name in sorted(answering))
         known = replace(access, urls=(*direct, *(url for url in access.urls if url not in direct)))
         kinds = {member.name: member.installed_as for member in members}
@@ -143,7 +141,7 @@ class Adoption:
             await self._store.cluster(cluster.id),
             {node: NodePlace(kind, places[node][2]) for node, kind in kinds.items()},
             tuple(name for name in sorted(urls) if name not in answering),
-            len(urls.keys() & behind.values()),
+            len(answering | given),
         )
 
     async def free_name(self, project_id: str | None, name: str, cluster_uuid: str | None = None) -> str:
