@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
@@ -25,8 +26,10 @@ from shardlift.model import (
 from shardlift.planning.later_hops import foreseen
 from shardlift.planning.new_indices import new_indices_findings
 from shardlift.planning.rules.lists import check_plan
+from shardlift.releases.data import tables
 from shardlift.releases.java import java_range
 from shardlift.releases.known_faults import faults_of
+from shardlift.releases.plain import host_release
 from shardlift.releases.removed_settings import all_removed, removed_in
 from tests.observations import CLUSTER, HOST, NAMES, NEW, OLD, index, member, rule_input, seen, to_elasticsearch_9
 
@@ -55,7 +58,7 @@ def test_elasticsearch_decides_what_blocks() -> None:
     )
     ours = to_elasticsearch_9(*found, settings=ClusterSettings(transient={"b.c": "1"}))
     assert brief(check_plan(ours)) == [
-        ("block", 'PUT books/_settings {"index.a": null}'),
+        ("block", 'PUT books,films/_settings {"index.a": null}'),
         ("warn", "follow https://why; then GET /_migration/deprecations no longer lists it"),
         ("warn", 'PUT _cluster/settings {"transient": {"b.c": null}}'),
     ]
@@ -85,7 +88,7 @@ def test_one_finding_for_each_removed_setting_names_all_templates() -> None:
     ready = Readiness((*(TemplateSeen(path, {MMAP: "dvd"}) for path in kinds), knn))
     vectors, maps = check_plan(rule_input(readiness=ready))
     assert maps.evidence == f"{MMAP} is in {', '.join(kinds)}"
-    assert maps.remedy == "GET _template/a, and PUT it again without the setting"
+    assert maps.remedy == "GET _template/a, and store the template of the answer again without the setting"
     assert vectors.remedy.endswith("in the `method` of each knn_vector field of the mapping")
     assert check_plan(rule_input(readiness=ready, image=replace(NEW, version=Version(2, 19, 5)))) == ()
     on_3 = tuple(member(name, "3.3.2") for name in NAMES)
@@ -124,9 +127,34 @@ def test_an_index_with_a_removed_setting_blocks_only_if_that_does_harm() -> None
     found = check_plan(rule_input(readiness=Readiness(), indices=indices))
     assert {(one.subject, str(one.severity)) for one in found} == {("a", "warn"), ("v", "block"), ("z", "warn")}
     remedies = {one.subject: one.remedy for one in found}
-    assert remedies["a"] == f'POST a/_close, PUT a/_settings {{"{MMAP}": null}}, POST a/_open'
-    assert "POST _reindex" in remedies["v"]
-    assert remedies["z"] == 'PUT z/_settings {"archived.*": null}'
+    assert remedies["a"].startswith(f'POST a/_close, PUT a/_settings {{"{MMAP}": null}}, POST a/_open; ')
+    assert remedies["v"].endswith("Only then DELETE v, which deletes all its documents")
+    assert remedies["z"].startswith('POST z/_close, PUT z/_settings {"archived.*": null}, POST z/_open; ')
+
+
+def test_no_remedy_opens_an_index_that_was_closed() -> None:
+    found = check_plan(rule_input(readiness=Readiness(), indices=(index("a", settings={MMAP: "dvd"}, closed=True),)))
+    assert [one.remedy for one in found if one.evidence == MMAP] == [f'PUT a/_settings {{"{MMAP}": null}}']
+
+
+@pytest.mark.parametrize("operated", [False, True])
+@pytest.mark.parametrize(("stored", "blocked"), [(None, True), ("true", True), ("false", False)])
+def test_the_old_version_number_in_a_file_blocks_unless_the_cluster_overrides_it(
+    stored: str | None, blocked: bool, operated: bool
+) -> None:
+    key = "compatibility.override_main_response_version"
+    ready = Readiness(hosts=(HostSeen("a", {key: "true"}, 21, own_java=False),))
+    settings = ClusterSettings({} if stored is None else {key: stored})
+    found = check_plan(rule_input(readiness=ready, settings=settings, operated=operated))
+    remedies = [one.remedy for one in found if one.rule == "clients_supported" and one.severity is Severity.BLOCK]
+    assert [("opensearch.yml" in one, "PUT _cluster" in one) for one in remedies] == [(True, bool(stored))] * blocked
+
+
+def test_a_setting_of_the_cluster_ends_a_known_fault_that_a_file_has_caused() -> None:
+    key = "cluster.remote_store.publication.enabled"
+    ready = Readiness(hosts=(HostSeen("a", {key: "true"}, 21, own_java=False),))
+    assert [one.rule for one in check_plan(rule_input(readiness=ready))] == ["known_faults"]
+    assert check_plan(rule_input(readiness=ready, settings=ClusterSettings({key: "false"}))) == ()
 
 
 def test_files_and_java_matter_only_where_people_change_the_hosts() -> None:
@@ -267,7 +295,8 @@ def test_known_faults_depend_on_both_releases_and_on_plugins(
 
 @pytest.mark.parametrize(("name", "asks"), [("repository-s3", False), ("analysis-icu", True)])
 def test_a_plugin_that_is_a_part_of_elasticsearch_8_needs_no_file(name: str, asks: bool) -> None:
-    host = replace(HOST, extra_plugins=(PluginSeen(name, "7.17.29"),), offered=("8.19.0",))
+    installed = replace(HOST.installed, package="elasticsearch", version="7.17.29")
+    host = replace(HOST, installed=installed, extra_plugins=(PluginSeen(name, "7.17.29"),), offered=("8.19.0",))
     image = replace(NEW, engine=EngineKind.ELASTICSEARCH, version=Version(8, 19, 0))
     nodes = tuple(member(one, "7.17.29", engine=EngineKind.ELASTICSEARCH) for one in NAMES)
     found = check_plan(rule_input(nodes=nodes, image=image, hosts={NAMES[0]: host}))
@@ -315,3 +344,21 @@ def test_a_certificate_at_a_url_that_expires_soon(hours: int, found: list[str]) 
 def test_a_certificate_that_the_engine_lists_too_is_reported_once() -> None:
     end = seen().at + timedelta(days=3)
     assert len(check_plan(rule_input(readiness=Readiness(expiry={"http.p12": end}, served={"https://a": end})))) == 1
+
+
+def test_the_release_that_a_known_fault_recommends_does_not_have_it_and_blocks_for_nothing_else() -> None:
+    for table in tables("known_faults.toml", "fault"):
+        if named := re.match(r"go to \w+ ([\d.]*\d)", table["better"]):
+            better = host_release(f"{table['engine']}:{named[1]}", ())
+            assert better is not None, table["better"]
+            left = faults_of(better.engine, better.version)
+            assert table["what"] not in {one.what for one in left}, table["better"]
+            assert not [one for one in left if one.blocks and one.running is None], table["better"]
+
+
+@pytest.mark.parametrize(("running", "target", "blocked"), [("2.11.1", "2.13.0", True), ("2.13.0", "2.19.4", False)])
+def test_only_a_target_without_the_codec_of_security_analytics_blocks(running: str, target: str, blocked: bool) -> None:
+    """`CorrelationCodecVersion` of the plugin has another name for its first codec from 2.12 to 2.15."""
+    image, nodes = replace(NEW, version=Version.parse(target)), tuple(member(name, running) for name in NAMES)
+    found = check_plan(rule_input(nodes=nodes, image=image, indices=(index(".opensearch-sap-correlation-metadata"),)))
+    assert [one.severity for one in found if one.rule == "known_faults"] == [Severity.BLOCK] * blocked

@@ -14,10 +14,11 @@ from shardlift.errors import DriverError
 from shardlift.hosts.change import Change
 from shardlift.hosts.yaml_settings import Edits, Setting, SettingsFile
 from shardlift.model import EngineKind, Version
-from shardlift.releases.removed_settings import removed_in
+from shardlift.releases.removed_settings import removed_with
 
 # Elasticsearch 8 replaced these booleans by node.roles. Each line overrides the ones above it.
 _ROLE_FLAGS = {
+    "search.remote.connect": "remote_cluster_client",
     "cluster.remote.connect": "remote_cluster_client",
     "node.master": "master",
     "node.data": "data",
@@ -174,10 +175,17 @@ def _rename(
     settings: Mapping[str, Setting], target: Release, new_names: dict[str, str | None], notes: list[str]
 ) -> None:
     """Find a new name for each setting that the target refuses, or None to remove it."""
-    for name in settings:
-        removed = None if name in new_names else removed_in(name, target.engine, target.version)
+    for name, setting in settings.items():
+        word = ",".join(setting.words)
+        value = str(_BOOLEANS[word]).lower() if word in _BOOLEANS else word
+        removed = None if name in new_names else removed_with(name, value, target.engine, target.version)
         if removed is None:
             continue
+        if removed.decide:
+            raise DriverError(
+                f"{target} refuses {name}, and Shardlift does not remove it: {removed.why}",
+                remedy=f"{removed.instead}; if the present version refuses that, upgrade with --by-hand",
+            )
         new = None if removed.new is None else removed.renamed(name)
         if new is None:
             notes.append(f"Shardlift removes {name}, which {target} refuses: {removed.why}")

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, lru_cache
 from typing import Any
 
 from shardlift.model import EngineKind, Version
@@ -13,35 +14,56 @@ from shardlift.releases.data import tables, versions
 
 @dataclass(frozen=True, slots=True)
 class RemovedSetting:
-    """One name of removed_settings.toml, which explains the fields. With a dot at its end, it is a prefix.
-
-    In a name such as `key: value`, only this value is meant.
-    """
+    """One name of removed_settings.toml, which explains the fields and the forms of names."""
 
     name: str
     gone: Mapping[EngineKind, Version]
     source: str
+    back: Version | None = None
     new: str | None = None
     why: str = "it was removed"
     instead: str | None = None
     harm: str | None = None
     usual: bool = False
+    decide: bool = False
+    automatic: bool = False
 
     def matches(self, key: str) -> bool:
-        return key.startswith(self.name) and ": " not in key if self.name.endswith(".") else key == self.name
+        return _pattern(self.name).fullmatch(key) is not None
+
+    def is_gone(self, engine: EngineKind, version: Version) -> bool:
+        return engine in self.gone and version >= self.gone[engine] and (self.back is None or version < self.back)
 
     def renamed(self, key: str) -> str:
         """Return the new name of a key that matches, or the key itself if it has none."""
-        return key if self.new is None else self.new + key.removeprefix(self.name)
+        found = _pattern(self.name).fullmatch(key)
+        if self.new is None or found is None:
+            return key
+        return _open(self.new).replace("*", "{}").format(*found.groups())
+
+
+def _open(name: str) -> str:
+    return f"{name}*" if name.endswith(".") else name
+
+
+@cache
+def _pattern(name: str) -> re.Pattern[str]:
+    return re.compile(re.escape(name).replace(r"\*", "([^.]+)") + ("((?:(?!: ).)+)" if name.endswith(".") else ""))
 
 
 def removed_in(key: str, engine: EngineKind, version: Version) -> RemovedSetting | None:
     """Return the entry of a setting that this release does not know. None if the release knows it, or we do not."""
-    return next((one for one in all_removed() if one.matches(key) and _reached(one.gone, engine, version)), None)
+    return next((one for one in _gone(engine, version) if one.matches(key)), None)
 
 
-def _reached(since: Mapping[EngineKind, Version], engine: EngineKind, version: Version) -> bool:
-    return engine in since and version >= since[engine]
+def removed_with(key: str, value: str, engine: EngineKind, version: Version) -> RemovedSetting | None:
+    """Return the entry for this very value, or else `removed_in`."""
+    return removed_in(f"{key}: {value}", engine, version) or removed_in(key, engine, version)
+
+
+@lru_cache(maxsize=64)
+def _gone(engine: EngineKind, version: Version) -> tuple[RemovedSetting, ...]:
+    return tuple(one for one in all_removed() if one.is_gone(engine, version))
 
 
 @cache
@@ -51,6 +73,6 @@ def all_removed() -> tuple[RemovedSetting, ...]:
 
 
 def _entries(table: Mapping[str, Any]) -> tuple[RemovedSetting, ...]:
-    rest = {name: table[name] for name in ("new", "why", "instead", "harm", "usual", "source") if name in table}
-    gone = versions(table)
-    return tuple(RemovedSetting(name=name, gone=gone, **rest) for name in table["names"])
+    rest = {name: value for name, value in table.items() if name not in {"names", "back", *EngineKind}}
+    gone, back = versions(table), Version.parse(table["back"]) if "back" in table else None
+    return tuple(RemovedSetting(name=name, gone=gone, back=back, **rest) for name in table["names"])

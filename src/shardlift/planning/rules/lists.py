@@ -17,6 +17,7 @@ from shardlift.planning.rules import (
     order,
     placement,
     readiness,
+    removed_settings,
     zones,
 )
 from shardlift.planning.rules.rule_input import RuleInput
@@ -27,7 +28,7 @@ Rule = Callable[[RuleInput], Iterator[Finding]]
 _READINESS: tuple[Rule, ...] = (
     readiness.known_faults,
     readiness.deprecations_resolved,
-    readiness.no_removed_settings,
+    removed_settings.no_removed_settings,
     readiness.security_documents_current,
     readiness.clients_supported,
     readiness.own_java_fits,

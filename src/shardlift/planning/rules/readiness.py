@@ -1,24 +1,23 @@
-"""Rules about what the target no longer accepts: settings, templates, clients, Java; and about its known faults."""
+"""Rules about what the target no longer accepts: deprecated things, clients, Java; and about its known faults."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from datetime import timedelta
 
-from shardlift.model import Deprecation, EngineKind, Finding, HostSeen, Image, Readiness, TaskKind
+from shardlift.model import Deprecation, EngineKind, Finding, HostSeen, Image, TaskKind
+from shardlift.planning.changes import change_indices
 from shardlift.planning.rules.leftovers import removal
-from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, warns
-from shardlift.printed import request
+from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.readable import some
 from shardlift.releases.jvm_options import refused_options
 from shardlift.releases.known_faults import faults_of
-from shardlift.releases.removed_settings import RemovedSetting, removed_in
+from shardlift.releases.removed_settings import removed_in
 
 OVERRIDE = "compatibility.override_main_response_version"
 _SECURITY = "/_plugins/_security/api/validate"
 _DEPRECATIONS = "/_migration/deprecations"
-_SET_BY_ENGINE = frozenset({"client.type"})  # every node lists it, although no file has it
 _ELASTIC_PROGRAM = re.compile(r"(beat|logstash|kibana|elasticsearch)[\w-]{0,64}/(\d{1,9})\.", re.IGNORECASE)
 _EXPIRES_NOW, _EXPIRES_SOON = timedelta(days=1), timedelta(days=14)
 _DASHBOARDS = ".kibana"
@@ -49,12 +48,24 @@ def known_faults(rule_input: RuleInput) -> Iterator[Finding]:
 def _present(rule_input: RuleInput, wanted: Iterable[str]) -> Iterator[str]:
     """Yield those `key=value` that the cluster, an index or a node's file has."""
     seen = rule_input.seen
-    of_files = [host.settings for host in seen.readiness.hosts] if seen.readiness is not None else []
-    every = (seen.settings.persistent, seen.settings.transient, *of_files, *(index.settings for index in seen.indices))
     for one in wanted:
         key, _, value = one.partition("=")
-        if any(settings.get(key) == value for settings in every):
+        if _in_force(rule_input, key, value) or any(index.settings.get(key) == value for index in seen.indices):
             yield one
+
+
+def _in_files(rule_input: RuleInput, key: str, value: str) -> list[str]:
+    """Return the nodes whose file has this value."""
+    ready = rule_input.seen.readiness
+    return [] if ready is None else [host.node for host in ready.hosts if host.settings.get(key) == value]
+
+
+def _in_force(rule_input: RuleInput, key: str, value: str) -> bool:
+    """Return whether the value counts on some node. A setting of the cluster overrides the files."""
+    settings = rule_input.seen.settings
+    if key in settings.transient or key in settings.persistent:
+        return settings.effective(key) == value
+    return settings.effective(key) == value or bool(_in_files(rule_input, key, value))
 
 
 def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
@@ -89,126 +100,28 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
             some(subjects),
             reason=message,
             evidence=found[0].details or f"{group} of GET {_DEPRECATIONS}",
-            remedy=_resolution(rule_input, found[0]),
+            remedy=_resolution(rule_input, found),
         )
 
 
-def _resolution(rule_input: RuleInput, one: Deprecation) -> str:
-    """Return the request that resolves a deprecation, or where to read about it."""
-    settings = rule_input.seen.settings
-    if one.group == "cluster_settings" and {*settings.persistent, *settings.transient}.intersection(one.settings):
+def _resolution(rule_input: RuleInput, found: list[Deprecation]) -> str:
+    """Return the request that resolves deprecations with one message, or where to read about them."""
+    settings, one = rule_input.seen.settings, found[0]
+    # Under `node_settings`, the engine also reports settings of the cluster.
+    if not one.subject and {*settings.persistent, *settings.transient}.intersection(one.settings):
         return removal(settings, one.settings)
     if one.settings and one.group == "index_settings":
-        return request("PUT {}/_settings", one.subject, body=dict.fromkeys(one.settings))
+        alike = [other.subject for other in found if other.settings == one.settings]
+        return change_indices(alike, dict.fromkeys(one.settings))
     return f"follow {one.url or 'the breaking changes of the target'}; then GET {_DEPRECATIONS} no longer lists it"
-
-
-def no_removed_settings(rule_input: RuleInput) -> Iterator[Finding]:
-    """The target knows all settings of templates, indices, and files that Shardlift does not translate.
-
-    The rule blocks for a template of yours, because the engine would refuse its next index, often days later. It also
-    blocks if searches of an index would change. Otherwise it warns; you can change a file only together with the
-    version.
-    """
-    ready = rule_input.seen.readiness
-    if ready is None:
-        return
-    templates = _users(
-        (template.path, {**template.settings, **{f"{key}: {value}": value for key, value in template.settings.items()}})
-        for template in ready.templates
-    )
-    for key, paths, removed in _removed(rule_input, templates):
-        report = warns if removed.usual else blocks
-        yield report(
-            reason=f"{rule_input.image.reference} refuses to create indices from templates with a setting that it "
-            "does not know",
-            evidence=f"{key} is in {some(paths)}",
-            remedy=f"{request('GET {}/{}', *paths[0].split('/', 1))}, and PUT it again without the setting"
-            f"{_instead(key, removed)}",
-        )
-    indices = _users((index.name, index.settings) for index in rule_input.seen.indices)
-    yield from _archived(indices)
-    # Elasticsearch keeps such settings of old indices, and its own check reports them, also those in files.
-    if rule_input.image.engine is EngineKind.OPENSEARCH:
-        yield from _removed_from_indices(rule_input, indices)
-    if rule_input.operated and ready.deprecations is None:
-        yield from _removed_from_files(rule_input, ready)
-
-
-def _users(found: Iterable[tuple[str, Mapping[str, str]]]) -> dict[str, list[str]]:
-    """Return who has each setting. There are far fewer settings than indices."""
-    users: dict[str, list[str]] = {}
-    for name, settings in found:
-        for key in settings:
-            users.setdefault(key, []).append(name)
-    return users
-
-
-def _removed(rule_input: RuleInput, users: Mapping[str, list[str]]) -> Iterator[tuple[str, list[str], RemovedSetting]]:
-    """Yield the settings that the target does not know, and the oldest node does."""
-    oldest = min(rule_input.seen.nodes, key=lambda node: node.release)
-    for key in sorted(users):
-        removed = removed_in(key, rule_input.image.engine, rule_input.image.version)
-        if removed is not None and removed_in(key, oldest.engine, oldest.version) is None:
-            yield key, users[key], removed
-
-
-def _instead(key: str, removed: RemovedSetting) -> str:
-    if removed.new is not None:
-        return f"; its new name is {removed.renamed(key)}"
-    return "" if removed.instead is None else f"; {removed.instead}"
-
-
-def _archived(indices: Mapping[str, list[str]]) -> Iterator[Finding]:
-    for key in sorted(indices):
-        if key.startswith("archived."):
-            yield warns(
-                some(indices[key]),
-                reason="an earlier upgrade has archived a setting of these indices",
-                evidence=key,
-                remedy=put_index(indices[key][0], "archived.*", None),
-            )
-
-
-def _removed_from_indices(rule_input: RuleInput, indices: Mapping[str, list[str]]) -> Iterator[Finding]:
-    for key, names, removed in _removed(rule_input, indices):
-        if removed.harm is not None:
-            yield blocks(
-                some(names),
-                reason=f"the target does not know a setting of these indices: {removed.harm}",
-                evidence=key,
-                remedy=f"create a new index without the setting, POST _reindex, then {request('DELETE {}', names[0])}"
-                f"{_instead(key, removed)}",
-            )
-        else:
-            yield warns(
-                some(names),
-                reason="the target does not know a setting of these indices, and will archive it",
-                evidence=key,
-                remedy=f"{request('POST {}/_close', names[0])}, {put_index(names[0], key, None)}, "
-                f"{request('POST {}/_open', names[0])}",
-            )
-
-
-def _removed_from_files(rule_input: RuleInput, ready: Readiness) -> Iterator[Finding]:
-    files = _users((host.node, host.settings) for host in ready.hosts)
-    for key, nodes, removed in _removed(rule_input, files):
-        if key not in _SET_BY_ENGINE:
-            yield warns(
-                some(nodes),
-                reason=f"{rule_input.image.reference} does not start with a setting of these nodes' files",
-                evidence=f"{key}: {removed.why}" if removed.new is None else key,
-                remedy=f"remove it from {rule_input.image.engine}.yml before you start the new version"
-                f"{_instead(key, removed)}",
-            )
 
 
 def security_documents_current(rule_input: RuleInput) -> Iterator[Finding]:
     """OpenSearch 3 can read the users and roles of the security plugin.
 
-    With the format of Open Distro 0.x, nobody could log in: run `securityadmin.sh -backup`, then `POST
-    _plugins/_security/api/migrate`. Only an administrator may ask, so other logins get a warning with the request to
-    send.
+    With the format of Open Distro 0.x, nobody could log in. `POST _plugins/_security/api/migrate` converts them, but
+    deletes their index first, so save them before. Only an administrator may ask, so other logins get a warning with
+    the request to send.
     """
     ready, target = rule_input.seen.readiness, rule_input.image
     if ready is None or target.engine is not EngineKind.OPENSEARCH or target.version.major < _OPENSEARCH_3:
@@ -219,7 +132,9 @@ def security_documents_current(rule_input: RuleInput) -> Iterator[Finding]:
         yield blocks(
             reason="the documents of the security plugin have an old format that the target cannot read",
             evidence=f"GET {_SECURITY} says that they can be migrated",
-            remedy="save them with securityadmin.sh -backup, then POST _plugins/_security/api/migrate",
+            remedy="save them with the option -backup of securityadmin.sh. Then, as an administrator, POST "
+            "_plugins/_security/api/migrate, which deletes the index of users and roles and writes it anew; if that "
+            "fails, only the saved files have them",
         )
     elif _SECURITY in ready.unread:
         yield warns(
@@ -232,17 +147,22 @@ def security_documents_current(rule_input: RuleInput) -> Iterator[Finding]:
 def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
     """No client is too old for the target.
 
-    The rule blocks OpenSearch 3 while `compatibility.override_main_response_version` is true. Before a new major
-    version of Elasticsearch, it warns about Beats, Logstash, Kibana and clients that are two majors older. It sees only
-    the recent clients of the node that it asks.
+    The rule blocks OpenSearch 3 while `compatibility.override_main_response_version` is true, for the cluster or in a
+    node's file. Before a new major version of Elasticsearch, it warns about Beats, Logstash, Kibana and clients that
+    are two majors older. It sees only the recent clients of the node that it asks.
     """
     ready, target, settings = rule_input.seen.readiness, rule_input.image, rule_input.seen.settings
-    if removed_in(OVERRIDE, target.engine, target.version) and settings.effective(OVERRIDE) == "true":
+    if removed_in(OVERRIDE, target.engine, target.version) and _in_force(rule_input, OVERRIDE, "true"):
+        nodes = _in_files(rule_input, OVERRIDE, "true")
+        stored = OVERRIDE in settings.transient or OVERRIDE in settings.persistent
+        steps = [removal(settings, [OVERRIDE])] if stored else []
+        if nodes or not stored:
+            steps.append("remove the line from opensearch.yml, restart those nodes one by one")
         yield blocks(
             reason="old clients may need the version 7.10.2, which the target no longer reports",
-            evidence=f"{OVERRIDE} is true",
+            evidence=f"{OVERRIDE} is true" + (f" in the file of {some(nodes)}" if nodes else ""),
             remedy="replace Beats, Logstash and clients that are made for Elasticsearch; then "
-            f"{removal(settings, [OVERRIDE])} and check that all of them still work",
+            f"{', '.join(steps)} and check that all of them still work",
         )
     if ready is None or target.engine is not EngineKind.ELASTICSEARCH:
         return

@@ -1,0 +1,150 @@
+"""The rule about settings that the target no longer knows: in templates, indices and files."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+
+from shardlift.model import EngineKind, Finding, IndexSeen, Readiness
+from shardlift.planning.changes import change_indices, delete_index
+from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.printed import request
+from shardlift.readable import some
+from shardlift.releases.removed_settings import RemovedSetting, removed_in
+
+_ARCHIVED = "archived."
+_OPENSEARCH_2 = 2
+
+
+def no_removed_settings(rule_input: RuleInput) -> Iterator[Finding]:
+    """The target knows all settings of templates, indices, and files that Shardlift does not translate.
+
+    The rule blocks for a template of yours, because the engine would refuse its next index, often days later. It also
+    blocks if searches of an index would change, and if Shardlift would have to remove a line that protects the node.
+    Otherwise it warns; you can change a file only together with the version.
+    """
+    ready = rule_input.seen.readiness
+    if ready is None:
+        return
+    templates = _users((template.path, _with_values(template.settings)) for template in ready.templates)
+    for key, paths, removed in _removed(rule_input, templates):
+        report = warns if removed.usual else blocks
+        yield report(
+            reason=f"{rule_input.image.reference} refuses to create indices from templates with a setting that it "
+            "does not know",
+            evidence=f"{key} is in {some(paths)}",
+            remedy=f"{request('GET {}/{}', *paths[0].split('/', 1))}, and store the template of the answer again "
+            f"without the setting{_instead(key, removed)}",
+        )
+    indices = _users((index.name, index.settings) for index in rule_input.seen.indices)
+    yield from _archived(rule_input, indices)
+    # Elasticsearch keeps such settings of old indices, and its own check reports them, also those in files.
+    if rule_input.image.engine is EngineKind.OPENSEARCH:
+        yield from _removed_from_indices(rule_input, indices)
+    yield from _removed_from_files(rule_input, ready)
+
+
+def _with_values(settings: Mapping[str, str]) -> list[str]:
+    return [*settings, *(f"{key}: {value}" for key, value in settings.items())]
+
+
+def _users(found: Iterable[tuple[str, Iterable[str]]]) -> dict[str, list[str]]:
+    """Return who has each setting. There are far fewer settings than indices."""
+    users: dict[str, list[str]] = {}
+    for name, settings in found:
+        for key in settings:
+            users.setdefault(key, []).append(name)
+    return users
+
+
+def _removed(rule_input: RuleInput, users: Mapping[str, list[str]]) -> Iterator[tuple[str, list[str], RemovedSetting]]:
+    """Yield the settings that the target does not know, and the oldest node does."""
+    oldest = min(rule_input.seen.nodes, key=lambda node: node.release)
+    found = {
+        key: removed
+        for key in users
+        if (removed := removed_in(key, rule_input.image.engine, rule_input.image.version)) is not None
+        and removed_in(key, oldest.engine, oldest.version) is None
+    }
+    with_value = {key.partition(": ")[0] for key in found if ": " in key}
+    for key in sorted(found.keys() - with_value):
+        yield key, users[key], found[key]
+
+
+def _instead(key: str, removed: RemovedSetting) -> str:
+    if removed.new is not None:
+        return f"; its new name is {removed.renamed(key)}"
+    return "" if removed.instead is None else f"; {removed.instead}"
+
+
+def _while_closed(index: IndexSeen, key: str) -> str:
+    """Return the requests that remove a setting which only a closed index may lose."""
+    remove = change_indices([index.name], {key: None})
+    if index.closed:
+        return remove
+    return (
+        f"{request('POST {}/_close', index.name)}, {remove}, {request('POST {}/_open', index.name)}; the index refuses "
+        "searches and writes meanwhile"
+    )
+
+
+def _index(rule_input: RuleInput, name: str) -> IndexSeen:
+    return next(index for index in rule_input.seen.indices if index.name == name)
+
+
+def _archived(rule_input: RuleInput, indices: Mapping[str, list[str]]) -> Iterator[Finding]:
+    # `MetadataUpdateSettingsService` of OpenSearch takes archived settings for static ones.
+    static = any(
+        one.engine is EngineKind.OPENSEARCH and one.version.major >= _OPENSEARCH_2 for one in rule_input.seen.nodes
+    )
+    for key in sorted(indices):
+        if key.startswith(_ARCHIVED):
+            names, every = indices[key], f"{_ARCHIVED}*"
+            yield warns(
+                some(names),
+                reason="an earlier upgrade has archived a setting of these indices",
+                evidence=key,
+                remedy=_while_closed(_index(rule_input, names[0]), every)
+                if static
+                else change_indices(names, {every: None}),
+            )
+
+
+def _removed_from_indices(rule_input: RuleInput, indices: Mapping[str, list[str]]) -> Iterator[Finding]:
+    for key, names, removed in _removed(rule_input, indices):
+        if removed.harm is not None:
+            yield blocks(
+                some(names),
+                reason=f"the target does not know a setting of these indices: {removed.harm}",
+                evidence=key,
+                remedy=f"create a new index without the setting{_instead(key, removed)}. Copy the documents there, and "
+                f"let the clients use it. Only then {delete_index(names[0])}",
+            )
+        else:
+            yield warns(
+                some(names),
+                reason="the target does not know a setting of these indices, and will archive it",
+                evidence=key,
+                remedy=_while_closed(_index(rule_input, names[0]), key),
+            )
+
+
+def _removed_from_files(rule_input: RuleInput, ready: Readiness) -> Iterator[Finding]:
+    """The nodes list the settings of their files, with those that they have added themselves."""
+    file, translated = f"{rule_input.image.engine}.yml", not rule_input.operated or bool(rule_input.hosts)
+    files = _users((host.node, _with_values(host.settings)) for host in ready.hosts)
+    for key, nodes, removed in _removed(rule_input, files):
+        stops = removed.decide and translated
+        if removed.automatic or not (stops or (rule_input.operated and ready.deprecations is None)):
+            continue
+        if stops:
+            remedy = f"{removed.instead}; if the present version refuses that, upgrade with --by-hand"
+        elif removed.new is not None:
+            remedy = f"rename it to {removed.renamed(key)} in {file} before you start the new version"
+        else:
+            remedy = f"remove it from {file} before you start the new version{_instead(key, removed)}"
+        yield (blocks if stops else warns)(
+            some(nodes),
+            reason=f"{rule_input.image.reference} does not start with a setting of these nodes' files",
+            evidence=f"{key}: {removed.why}" if removed.new is None else key,
+            remedy=remedy,
+        )
