@@ -259,7 +259,7 @@ CASES = {
         engines=(OPENSEARCH,),
     ),
     "the target does not know a setting of an index": Case(
-        "readiness._removed_from_indices",
+        "removed_settings._while_closed",
         "no_removed_settings",
         UNKNOWN_TO_INDICES,
         filled(replicas=1, **{UNKNOWN_TO_INDICES: ["dvd"]}),
