@@ -94,8 +94,9 @@ async def test_the_newest_by_time_counts_and_only_its_file_is_read_again() -> No
     ],
 )
 async def test_what_is_no_backup(snapshot: dict[str, Any], why: str) -> None:
-    seen = await observed(a=Repository([snapshot]), b=Repository([taken("s2")], {"readonly": "true"}))
-    assert (seen.snapshotted, seen.uncounted) == (frozenset(), {"books": why})
+    for _ in ("read", "remembered"):
+        seen = await observed(a=Repository([snapshot]), b=Repository([taken("s2")], {"readonly": "true"}))
+        assert (seen.snapshotted, seen.uncounted) == (frozenset(), {"books": why})
 
 
 async def test_a_broken_repository_is_asked_once_and_hides_no_other() -> None:

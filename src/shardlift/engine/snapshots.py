@@ -69,6 +69,13 @@ class _Shelf:
                 self.snapshots[name] = replace(known, indices=listed.indices)
         return [name for name, one in self.snapshots.items() if one.started_at is None]
 
+    def proven(self) -> list[SnapshotSeen]:
+        """Return the snapshots. In a repository with a problem, those that we only remember may be gone."""
+        return [
+            replace(one, ended_at=None) if self.problem and name not in self.fresh else one
+            for name, one in self.snapshots.items()
+        ]
+
     def learn(self, name: str, details: SnapshotSeen | None) -> None:
         """Note the details. A finished snapshot without any has lost its file, so nobody can restore it."""
         listed = self.snapshots[name]
@@ -153,14 +160,7 @@ class RestSnapshots(ABC):
         restored = (await self._or_none(self._restores()) if shelves else None) or {}
         await asyncio.gather(*(self._survey(shelf, seen, restored) for shelf in shelves.values()))
         judged = [replace(one, problem=shelves[one.name].problem) if one.name in shelves else one for one in found]
-        # What was only remembered may be gone.
-        proven = {
-            shelf.name: [
-                one if name in shelf.fresh or one.state is not SnapshotState.SUCCESS else replace(one, ended_at=None)
-                for name, one in shelf.snapshots.items()
-            ]
-            for shelf in shelves.values()
-        }
+        proven = {shelf.name: shelf.proven() for shelf in shelves.values()}
         return await asyncio.to_thread(with_backups, seen, judged, proven, restored)
 
     async def _restores(self) -> dict[str, Restore]:
@@ -192,6 +192,8 @@ class RestSnapshots(ABC):
             if not asked:
                 break
             await self._detail(shelf, asked)
+            if any(shelf.snapshots[name].started_at is None for name in asked):  # the others may be gone too
+                await self._detail(shelf, finished - shelf.fresh)
         lost = sorted(name for name in finished if shelf.snapshots[name].started_at is None)
         if lost:  # the engine says why if it may not leave the snapshot out
             await self._read(details_call(shelf.name, lost[-1:], all_of_them=True), lambda _: None)
