@@ -16,7 +16,7 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 ROOT = Path(__file__).resolve().parent.parent
-_BUILT_FROM = ("src", "docs", "pyproject.toml", "README.md")
+_BUILT_FROM = ("src", "docs", "pyproject.toml", "README.md", "CHANGELOG.md")
 
 
 def version_of_build(root: Path = ROOT) -> str:
@@ -67,6 +67,7 @@ class WheelHook(BuildHookInterface[Any]):
         version_file = Path(scratch.name) / "version.txt"
         version_file.write_text(f"{self.metadata.version}\n", "utf-8")
         added = {str(version_file): "shardlift/version.txt"}
+        added[str(Path(self.root) / "CHANGELOG.md")] = "shardlift/docs/changelog.md"
         docs = Path(self.root) / "docs"
         for path in docs.rglob("*"):
             if path.is_file() and path.parent != docs / "images":

@@ -94,6 +94,11 @@ class BusyError(ShardliftError):
 
     code = "busy"
     exit_code = 5
+    findings: tuple[Finding, ...] = ()  # of a check, whose clients read `ok` and `findings` in each answer
+
+    def as_dict(self) -> dict[str, object]:
+        of_check = {"ok": False, "findings": [finding.as_dict() for finding in self.findings]}
+        return super().as_dict() | (of_check if self.findings else {})
 
 
 class FencedError(ShardliftError):
@@ -156,13 +161,18 @@ def error_of(document: Mapping[str, object], usual: type[ShardliftError] = Shard
     message, remedy = str(document["message"]), document.get("remedy")
     remedy = None if remedy is None else str(remedy)
     if document.get("error") == RefusedError.code:
-        from shardlift.model import Finding  # noqa: PLC0415 - the model imports nothing, but errors are everywhere
-
-        findings = document.get("findings")
-        found = tuple(Finding(**one) for one in findings) if isinstance(findings, list) else ()
-        return RefusedError(message, found, remedy=remedy)
+        return RefusedError(message, _findings(document), remedy=remedy)
     kind = _KINDS.get(str(document.get("error")), usual)
     field = document.get("field")
     error = kind(message, field=None if field is None else str(field), value=document.get("value"), remedy=remedy)
     error.code = str(document.get("error") or kind.code)
+    if isinstance(error, BusyError):
+        error.findings = _findings(document)
     return error
+
+
+def _findings(document: Mapping[str, object]) -> tuple[Finding, ...]:
+    from shardlift.model import Finding  # noqa: PLC0415 - the model imports nothing, but errors are everywhere
+
+    findings = document.get("findings")
+    return tuple(Finding(**one) for one in findings) if isinstance(findings, list) else ()

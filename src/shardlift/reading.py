@@ -5,6 +5,7 @@ from __future__ import annotations
 import codecs
 import sys
 from pathlib import Path
+from typing import Any
 
 from shardlift.errors import UsageError
 
@@ -31,6 +32,16 @@ def text_of(content: bytes, comment: str | None = None) -> str:
     if len(content) > 1 and not any(content[::2]):
         return _decoded(content, "utf-16-be")
     return "".join(_line(number, line, comment) for number, line in enumerate(content.splitlines(keepends=True), 1))
+
+
+def toml_of(content: bytes) -> dict[str, Any]:
+    """Return the table of a TOML file. Raises ValueError."""
+    import tomllib  # noqa: PLC0415 - slow to import, and rarely needed
+
+    try:
+        return tomllib.loads(text_of(content, "#"))
+    except RecursionError:
+        raise ValueError("it is nested too deeply") from None
 
 
 def secret_of(content: bytes, file: str, field: str) -> str:

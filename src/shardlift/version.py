@@ -1,4 +1,4 @@
-"""The version of this build, such as `0.1.0.dev816+g2bb767a`: the next release, the commits so far, and the last one.
+"""The version of this build, such as `0.2.0.dev816+g2bb767a`: the next release, the commits so far, and the last one.
 
 A wheel has its version in the file `version.txt`, which tools/build_wheel.py adds. A checkout asks git, so its version
 needs no new installation after a commit.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-RELEASE = "0.1.0"  # the next release; the commit with the tag `v0.1.0` has exactly this version
+RELEASE = "0.2.0"  # the next release; the commit with the tag `v0.2.0` has exactly this version
 _PACKAGE = Path(__file__).parent
 _TIMEOUT_S = 10
 

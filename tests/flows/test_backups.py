@@ -10,9 +10,11 @@ from typing import IO
 
 import pytest
 
+from shardlift.errors import UsageError
 from shardlift.execution.executor import Event
 from shardlift.model import Strategy, SubStep, Task, TaskStatus
 from shardlift.service.backups import Restored, back_up, restore
+from shardlift.settings import Settings
 from tests.postgresql import url_of
 from tests.worlds import Crash, Lab, once
 
@@ -80,3 +82,18 @@ async def test_a_backup_that_is_older_than_the_cluster_does_no_harm(lab: Lab, fa
         assert lab.world.lost() == {}
         assert lab.versions() == {"3.4.0"}
         assert all(node.up for node in lab.world.nodes.values())
+
+
+def test_a_large_file_of_zeros_is_refused_at_its_beginning(fast_home: Path) -> None:
+    class Counted(BytesIO):
+        count = 0
+
+        def read(self, size: int | None = -1) -> bytes:
+            found = super().read(size)
+            self.count += len(found)
+            return found
+
+    zeros = Counted(bytes(2**20))
+    with pytest.raises(UsageError, match="not a complete backup"):
+        restore(Settings(home=fast_home / "new"), zeros)
+    assert zeros.count < 2**16

@@ -59,6 +59,10 @@ def test_each_commit_has_a_newer_version_until_the_release(checkout: Checkout) -
     assert version(checkout.package) == RELEASE == str(checkout.of_build())
 
 
+def test_each_build_replaces_the_earlier_releases(checkout: Checkout) -> None:
+    assert Version(version(checkout.package)) > Version("0.1.0"), "55dc6a5 and 5a164b9 have this version"
+
+
 def test_builds_from_files_without_a_commit_differ(checkout: Checkout) -> None:
     archive = checkout.of_build()
     (checkout.package / "__init__.py").write_text("other")

@@ -57,6 +57,7 @@ def test_the_wheel_has_the_package_the_documents_and_its_version(wheel: zipfile.
         if path.is_file() and path.parent.name != "__pycache__" and path.parent != ROOT / "docs" / "images"
     }
     built = Path(str(wheel.filename)).name.split("-")[1]
+    files["shardlift/docs/changelog.md"] = (ROOT / "CHANGELOG.md").read_bytes()
     files["shardlift/version.txt"] = f"{built}\n".encode()
     assert {name: wheel.read(name) for name in wheel.namelist() if ".dist-info/" not in name} == files
 

@@ -67,6 +67,13 @@ async def test_the_app_reads_the_body_of_an_unknown_key(world: World) -> None:
         assert body.read
 
 
+async def test_the_app_reads_no_body_that_announces_too_much(world: World) -> None:
+    for headers in (signed(world, b"{"), {"X-Auth-Token": world.mine.token}):
+        body = Body(b"{")
+        assert_error(await post(world, headers | {"Content-Length": "10000000000"}, body), 413, "CSS.0001")
+        assert not body.read
+
+
 async def test_the_app_stops_waiting_for_a_body(fast_home: Path) -> None:
     async with open_api(fast_home, clock=SystemClock(), request_timeout_s=0.2) as api:
         world = await make_world(api)

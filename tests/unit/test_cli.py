@@ -9,6 +9,7 @@ import stat
 
 import pytest
 
+from shardlift.cli.client import patience_s
 from tests.samples import Raises
 
 TO = ("--to", "opensearch:3.4.0")
@@ -302,3 +303,10 @@ def test_docs_show_a_page_a_section_and_all_titles(shardlift):
     for wrong in ("../README", "production#none"):
         code, _, err = shardlift("docs", wrong)
         assert (code, "remedy: " in err) == (4, True)
+
+
+def test_a_command_waits_for_the_verification_of_a_long_log_as_for_other_long_work() -> None:
+    work_s = patience_s("POST", "/api/v1/clusters/books/upgrade")
+    assert patience_s("GET", "/api/v1/audit/verification") == work_s
+    assert patience_s("GET", "/api/v1/clusters/books/hosts?project=a") == work_s
+    assert patience_s("GET", "/api/v1/clusters/books") < work_s

@@ -259,12 +259,6 @@ async def test_a_call_that_shardlift_lacks_does_not_look_like_a_missing_cluster(
         assert_error(await world.api.send("GET", BASE + path, {}), 404, "CSS.0016")
 
 
-async def test_a_batch_size_without_any_effect_is_refused(world: World) -> None:
-    body = assert_error(await world.call("POST", world.path(UPGRADE), body=asked(world, batch_size=2)), 400, "CSS.0001")
-    assert "at most half of the 3 data nodes may be away" in body["error_msg"]
-    assert await details(world) == []
-
-
 async def test_a_retry_of_a_running_task_advises_to_wait(world: World) -> None:
     answer = await world.call("PUT", world.path(f"/upgrade/{(await world.upgrade()).id}/retry"))
     assert assert_error(answer, 400, "CSS.5090")["error_msg"].endswith("Wait for its end.")

@@ -114,6 +114,12 @@ def test_links_lead_to_sections_that_exist():
     assert wrong == []
 
 
+def test_the_changelog_is_a_page():
+    assert (
+        find(pages(), "changelog") == find(pages(), "../CHANGELOG.md") == (ROOT / "CHANGELOG.md").read_text().rstrip()
+    )
+
+
 def test_the_source_names_pages_that_exist():
     """Messages name them as `shardlift docs PAGE`, because most users have no checkout."""
     known, found = pages(), set()

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.errors import DriverError, ShardliftError
+from shardlift.errors import DriverError, ShardliftError, UsageError
 from shardlift.hosts.agent import program
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.extras import Extra, Extras, read_extra
@@ -19,6 +19,7 @@ from tests.fake_agent import remote
 from tests.observations import CLUSTER, NEW
 
 PROGRAM = 0o100755 << 16
+PACKAGES = {"deb": b"!<arch>\ndebian-binary   1700000000  0 ", "rpm": b"\xed\xab\xee\xdb\x03\x00\x00\x00"}
 
 
 def make_plugin(path: Path, descriptor: str) -> Path:
@@ -63,8 +64,17 @@ def test_a_plugin_is_kept_as_its_engine_lays_it_out(tmp_path: Path) -> None:
     ],
 )
 def test_the_name_of_a_package_says_its_release(tmp_path: Path, name: str, reference: str, kind: str) -> None:
-    (tmp_path / name).write_bytes(b"package")
+    (tmp_path / name).write_bytes(PACKAGES[kind])
     assert read_extra(tmp_path / name) == Extra(reference, kind)
+
+
+@pytest.mark.parametrize("kind", PACKAGES)
+def test_a_failed_download_is_no_package(tmp_path: Path, kind: str) -> None:
+    file = tmp_path / f"opensearch-3.4.0-linux-x64.{kind}"
+    for content in (b"", b"<html>403 Forbidden</html>", PACKAGES["rpm" if kind == "deb" else "deb"]):
+        file.write_bytes(content)
+        with pytest.raises(UsageError, match=f"is no {kind} package"):
+            read_extra(file)
 
 
 def test_other_files_are_no_extras_and_strange_ones_are_refused(tmp_path: Path) -> None:

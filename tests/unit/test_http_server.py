@@ -55,6 +55,20 @@ def test_endless_headers_are_refused(url: str, endless: bytes) -> None:
     assert answer(url, endless).startswith(b"HTTP/1.1 400 ")
 
 
+@pytest.mark.parametrize(
+    ("path", "headers", "limit"),
+    [
+        (b"a" * 3000, b"", b"URL is longer than 2048 bytes"),
+        (b"", b"a: b\r\n" * 101, b"more than 100 headers"),
+        (b"", b"a: " + b"b" * 72_000 + b"\r\n", b"larger than 65536 bytes"),
+    ],
+    ids=["path", "headers", "head"],
+)
+def test_a_refusal_names_its_limit(url: str, path: bytes, headers: bytes, limit: bytes) -> None:
+    refused = answer(url, b"GET /" + path + b" HTTP/1.1\r\nhost: x\r\nconnection: close\r\n" + headers + b"\r\n")
+    assert (refused[:13], limit in refused) == (b"HTTP/1.1 400 ", True), refused
+
+
 def test_bodies_and_many_requests_on_a_connection_are_not_headers(url: str) -> None:
     body = b"content-length: 300000\r\n\r\n" + b"x" * 300_000
     chunked = b"transfer-encoding: chunked\r\n\r\n" + CHUNK * 200 + b"0\r\n\r\n"

@@ -43,6 +43,7 @@ def test_a_description_means_the_same_in_each_form(tmp_path: Path, saved: bytes)
 @pytest.mark.parametrize(
     ("before", "after", "words"),
     [
+        pytest.param('"ours"', "[" * 5000, "nested too deeply", id="deep"),
         ('"3.9.0"', "3.9", "a number as `version`"),
         ("description", "display_nme", "unknown field `display_nme`"),
         ("description", 'id = "acme:1"\ndescription', "'acme:1' cannot name a folder"),
@@ -97,6 +98,7 @@ def test_a_damaged_list_stops_no_cluster_and_stays_as_it_is(tmp_path: Path) -> N
     ],
 )
 def test_a_package_is_known_by_its_name(tmp_path: Path, name: str) -> None:
+    (tmp_path / name).write_bytes(b"!<arch>\ndebian-binary   ")
     found = read_extra(tmp_path / name)
     assert found is not None
     assert (found.reference, found.name) == ("opensearch:3.4.0", "deb")

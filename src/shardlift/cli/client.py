@@ -21,6 +21,7 @@ Document = dict[str, Any]
 
 _TIMEOUT_S = 60.0  # for the connection, and for each part of an answer
 _WORK_S = 1800.0  # the same for requests that change something: a server answers some only after all checks
+_SLOW_READS = ("/audit/verification", "/hosts")  # they read all records, or ask each host over SSH
 _ANSWER_MAX_BYTES = 256 * 2**20
 _PAGE = 100
 MEANWHILE_S = 1.0
@@ -174,7 +175,7 @@ class Server:
         headers = {**self._headers, **({} if body is None else {"Content-Type": "application/json"})}
         request = Request(self.name + path, body, headers, method=method)  # noqa: S310  (the scheme is checked above)
         try:
-            with self._opener.open(request, timeout=_TIMEOUT_S if method == "GET" else _WORK_S) as answer:
+            with self._opener.open(request, timeout=patience_s(method, path)) as answer:
                 status, text = answer.status, answer.read(_ANSWER_MAX_BYTES + 1)
         except HTTPError as error:
             with error:
@@ -215,6 +216,11 @@ class Server:
         )
 
 
+def patience_s(method: str, path: str) -> float:
+    """Return how long a server may stay silent after this request."""
+    return _TIMEOUT_S if method == "GET" and not path.partition("?")[0].endswith(_SLOW_READS) else _WORK_S
+
+
 def _address(path: tuple[str, ...], query: Mapping[str, object]) -> str:
     try:
         address = "/".join(["/api/v1", *(quote(part, safe="") for part in path)])
@@ -231,6 +237,6 @@ def _address(path: tuple[str, ...], query: Mapping[str, object]) -> str:
 def _parsed(text: bytes) -> Document | None:
     try:
         document = json.loads(text)
-    except ValueError:
+    except (ValueError, RecursionError):
         return None
     return document if isinstance(document, dict) else None

@@ -42,18 +42,19 @@ def docs(
 
 def pages() -> dict[str, str]:
     """Return the text of each page by its name, such as `rules/disk_room`."""
-    folder = _PACKAGE / "docs"
+    folder, files = _PACKAGE / "docs", {}
     if not folder.is_dir():  # a checkout has them beside `src`
-        folder = _PACKAGE.parents[1] / "docs"
-    return {
-        str(path.relative_to(folder).with_suffix("")): path.read_text("utf-8") for path in sorted(folder.rglob("*.md"))
-    }
+        folder, files = _PACKAGE.parents[1] / "docs", {"changelog": _PACKAGE.parents[1] / "CHANGELOG.md"}
+    files |= {str(path.relative_to(folder).with_suffix("")): path for path in folder.rglob("*.md")}
+    return {name: path.read_text("utf-8") for name, path in sorted(files.items())}
 
 
 def find(known: dict[str, str], page: str) -> str:
     """Return a page, or its section behind `#`. Raises NotFoundError. `page` may be a path, such as `docs/page.md`."""
     name, _, section = page.partition("#")
-    text = known.get(name.removeprefix("docs/").removesuffix(".md"))
+    text = known.get(
+        name.removeprefix("../").removeprefix("docs/").removesuffix(".md").replace("CHANGELOG", "changelog")
+    )
     if text is None:
         raise NotFoundError(f"there is no page {name}", field="page", value=page, remedy="`shardlift docs` lists all")
     if not section:

@@ -15,6 +15,8 @@ from shardlift.cli.session import client_of, session_of
 from shardlift.cli.tasks import Watch, begin_or_watch
 from shardlift.cli.upgrades import print_report
 from shardlift.errors import RefusedError, UsageError
+from shardlift.model.values import listed
+from shardlift.readable import some
 
 DryRun = Annotated[bool, typer.Option("--check", help="Only run all checks and the dry run. Changes nothing.")]
 
@@ -42,6 +44,10 @@ def migrate(
     """
     policy = policy_body(canary=None, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
     body = {"source": source, "target": target, "inst_type": types_of(inst_type), "policy": policy}
+    if not check:  # the check has a finding
+        nodes = client_of(context).get("clusters", cluster, states=False)["nodes"]
+        if new := [zone for zone in listed(target) if all(node["zone"] != zone for node in nodes)]:
+            say(f"warning: no node of {cluster} is in the zone {some(new)} yet")
     _begin(context, cluster, "migrate", body, check=check, watch=watch, as_json=as_json)
 
 

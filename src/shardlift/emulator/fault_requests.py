@@ -179,9 +179,9 @@ def _check(request: FaultRequest) -> None:
 
 
 def _node_name(cluster: Cluster, ref: str) -> str:
-    for position, node in enumerate(cluster.nodes, 1):
-        if ref in {node.name, node.id, str(position)}:
-            return node.name
+    positions = {str(position): node for position, node in enumerate(cluster.nodes, 1)}
+    if node := cluster.find(ref) or positions.get(ref):
+        return node.name
     raise UsageError(
         f"{cluster.name} has no node {ref!r}",
         field="node",

@@ -30,6 +30,8 @@ from shardlift.errors import ShardliftError, UsageError
 from shardlift.model import InstanceType, Simulation, Strategy
 from shardlift.service.requests import NodeGroup
 from shardlift.settings import OLD_NAMES, Settings
+from shardlift.store.copying import Rows, put_back, rows_now
+from shardlift.store.database import Database
 
 __all__ = ["Emulator", "css_emulator", "emulator"]
 
@@ -47,6 +49,7 @@ class _Default(int):
 
 
 _NODES = _Default(3)
+_threads: dict[str, _Thread] = {}  # of the emulators that run, by URL
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -175,10 +178,18 @@ def emulator(
         given = {"clusters_max": _CLUSTERS_MAX, "project_clusters_max": _CLUSTERS_MAX, **_UNLIMITED, **settings}
         thread = _Thread(Settings(**{**given, "home": home, "host": "127.0.0.1", "port": 0}), shape)  # type: ignore[arg-type]
         ready = thread.begin()
+        _threads[ready.url] = thread
         try:
             yield Emulator(**{one.name: getattr(ready, one.name) for one in dataclasses.fields(Emulator)})
         finally:
+            del _threads[ready.url]
             thread.end()
+
+
+def _renew(css: Emulator) -> None:
+    """Reset the emulator for the next test, and empty its audit log, which no request can do."""
+    css.reset()
+    _threads[css.url].empty_audit_log()
 
 
 def _present(name: str) -> str:
@@ -218,6 +229,7 @@ class _Thread:
         self._error: BaseException | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._over: asyncio.Event | None = None
+        self._first_audit_log: tuple[Database, Rows]
         self._thread = threading.Thread(target=self._run, name="shardlift-emulator", daemon=True)
 
     def begin(self) -> Ready:
@@ -229,6 +241,10 @@ class _Thread:
         if not started or self._ready is None:
             raise ShardliftError(f"the emulator did not start within {_START_S:.0f} s")
         return self._ready
+
+    def empty_audit_log(self) -> None:
+        assert self._loop is not None, "it has begun"
+        asyncio.run_coroutine_threadsafe(put_back(*self._first_audit_log), self._loop).result(_CALL_S)
 
     def end(self) -> None:
         if self._loop is not None and self._over is not None:
@@ -247,7 +263,8 @@ class _Thread:
 
     async def _serve(self) -> None:
         self._loop, self._over = asyncio.get_running_loop(), asyncio.Event()
-        async with emulating(self._settings, self._shape) as (_, ready):
+        async with emulating(self._settings, self._shape) as (service, ready):
+            self._first_audit_log = service.store.database, await rows_now(service.store.database, audit=True)
             self._ready = ready
             self._started.set()
             await self._over.wait()

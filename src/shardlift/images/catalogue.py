@@ -19,7 +19,7 @@ from shardlift.home import file_lock, is_path_part, open_folder, write_file
 from shardlift.images.description import as_table, described, from_archive, image_of
 from shardlift.model import Image
 from shardlift.model.values.releases import similar
-from shardlift.reading import text_of
+from shardlift.reading import text_of, toml_of
 
 _LOCK_TIMEOUT_S = 30
 _ADDED, _ADDED_PRIORITY = "added.toml", 1000
@@ -192,7 +192,7 @@ def _require_free_name(image: Image, images: Iterable[Image]) -> None:
 
 def _tables(content: bytes, source: str) -> list[dict[str, object]]:
     try:
-        tables = tomllib.loads(text_of(content, "#")).get("image", [])
+        tables = toml_of(content).get("image", [])
     except ValueError as error:
         raise _damaged(source, error) from None
     if not isinstance(tables, list) or not all(isinstance(table, dict) for table in tables):

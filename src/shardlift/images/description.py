@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import difflib
 import re
-import tomllib
 import uuid
 from collections.abc import Mapping
 from pathlib import Path
@@ -13,7 +12,7 @@ from shardlift.errors import UsageError
 from shardlift.home import path_part
 from shardlift.images.archive import digest, read_release
 from shardlift.model import EngineKind, Image, Version
-from shardlift.reading import content_of, text_of
+from shardlift.reading import content_of, toml_of
 from shardlift.releases.java import java_range
 
 _NAMESPACE = uuid.UUID("6f0d6a3e-3a0f-5d6b-9a55-6a0c4f0f7c11")
@@ -99,7 +98,7 @@ def described(file: Path, priority: int) -> Image:
 def _table(file: Path) -> dict[str, object]:
     """Return the one table of the file. It may stand below [[image]] or [image], as in the catalogue."""
     try:
-        table: dict[str, object] = tomllib.loads(text_of(content_of(file, "file", _DESCRIPTION_MAX_BYTES), "#"))
+        table: dict[str, object] = toml_of(content_of(file, "file", _DESCRIPTION_MAX_BYTES))
     except ValueError as error:
         raise UsageError(
             f"{file} is not valid TOML: {error}", field="file", value=str(file), remedy="correct the file, then retry"

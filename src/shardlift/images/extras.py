@@ -15,6 +15,8 @@ from shardlift.home import PRIVATE, open_folder, path_part
 from shardlift.images.archive import read_plugin, unpack
 
 _PACKAGE = re.compile(r"(opensearch|elasticsearch)[-_](\d+\.\d+\.\d+)(?:[-_. ].*)?\.(deb|rpm)", re.ASCII)
+_MAGIC = {"deb": b"!<arch>\ndebian-binary", "rpm": b"\xed\xab\xee\xdb"}  # deb(5), and the lead of an rpm file
+_SHOWN_BYTES = 32
 _PLUGIN_NAME = re.compile(r"[A-Za-z0-9][\w-]{0,63}", re.ASCII)
 
 
@@ -37,6 +39,7 @@ def read_extra(file: Path) -> Extra | None:
                 value=str(file),
                 remedy="give the package its original name, such as opensearch-3.4.0-linux-x64.deb",
             )
+        _require_package(file, match[3])
         return Extra(f"{match[1]}:{match[2]}", match[3])
     if not zipfile.is_zipfile(file):
         return None
@@ -47,6 +50,17 @@ def read_extra(file: Path) -> Extra | None:
     if not _PLUGIN_NAME.fullmatch(folder):
         raise UsageError(f"{file} has a plugin with an unusual name: {folder}", field="file", value=str(file))
     return Extra(f"{engine}:{version}", folder)
+
+
+def _require_package(file: Path, kind: str) -> None:
+    """Raise UsageError unless the file begins like a package of this kind."""
+    with file.open("rb") as source:
+        begin = source.read(_SHOWN_BYTES)
+    if not begin.startswith(_MAGIC[kind]):
+        why = f"it begins with {begin.decode('latin-1')!a}" if begin else "it is empty"
+        raise UsageError(
+            f"{file} is no {kind} package: {why}", field="file", value=str(file), remedy="download it again"
+        )
 
 
 class Extras:

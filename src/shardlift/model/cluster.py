@@ -115,3 +115,13 @@ class Cluster:
             if node.name == name:
                 return node
         raise KeyError(name)
+
+    def find(self, ref: str) -> Node | None:
+        """Return the node with this id or name, also by the name that earlier releases would have given it."""
+        found = (node for name in (ref, present_name(ref)) for node in self.nodes if name in (node.id, node.name))
+        return next(found, None)
+
+
+def present_name(name: str) -> str:
+    """Return today's name of a master or a client, for that which earlier releases gave it. Other names stay."""
+    return name.replace("-ess-master-emn-", "-ess-master-esn-").replace("-ess-client-ecn-", "-ess-client-esn-")

@@ -12,7 +12,8 @@ from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol, RequestResp
 
 CUT = "shardlift.cut"  # in the scope of a request: a function that ends its connection without an answer
 HEAD_MAX_BYTES = 64 * 1024
-_URL_MAX_BYTES = 2048  # ours are short, and a wrong signature over a long one takes 100 ms to check
+_HEAD_TOO_LARGE = f"Request line and headers are larger than {HEAD_MAX_BYTES} bytes."
+URL_MAX_BYTES = 2048  # ours are short, and a wrong signature over a long one takes 100 ms to check
 _HEADERS_MAX = 100
 _PIPELINE_MAX = 32  # requests that may wait behind another one on the same connection
 _NEW_OBJECTS = 50_000
@@ -23,6 +24,7 @@ class LimitedHttp(HttpToolsProtocol):
     """Limits the size of everything but the body: the head, trailers and chunk extensions. httptools has no limits."""
 
     _bare_bytes = 0  # received since the last part of a body, or the last end of a request
+    _refusal = ""  # the limit that a request has exceeded
     lost: Callable[[], None] | None = None  # called once the connection is closed
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -49,16 +51,27 @@ class LimitedHttp(HttpToolsProtocol):
         self.scope[CUT] = self.transport.abort  # type: ignore[literal-required]  # ASGI allows further keys
 
     def on_headers_complete(self) -> None:
-        too_large = len(self.url) > _URL_MAX_BYTES or len(self.headers) > _HEADERS_MAX
-        if too_large or len(self.pipeline) >= _PIPELINE_MAX:
-            raise ValueError("more than the server takes")  # uvicorn answers 400, and closes the connection
+        head_bytes = len(self.url) + sum(len(name) + len(value) + len(b": \r\n") for name, value in self.headers)
+        if len(self.url) > URL_MAX_BYTES:
+            self._refusal = f"The URL is longer than {URL_MAX_BYTES} bytes."
+        elif len(self.headers) > _HEADERS_MAX:
+            self._refusal = f"The request has more than {_HEADERS_MAX} headers."
+        elif head_bytes > HEAD_MAX_BYTES:
+            self._refusal = _HEAD_TOO_LARGE
+        elif len(self.pipeline) >= _PIPELINE_MAX:
+            self._refusal = f"More than {_PIPELINE_MAX} requests wait on this connection."
+        if self._refusal:
+            raise ValueError(self._refusal)  # uvicorn answers 400, and closes the connection
         super().on_headers_complete()
+
+    def send_400_response(self, msg: str) -> None:
+        super().send_400_response(self._refusal or msg)
 
     def data_received(self, data: bytes) -> None:
         self._bare_bytes += len(data)
         super().data_received(data)
         if self._bare_bytes > HEAD_MAX_BYTES and not self.transport.is_closing():
-            self.send_400_response(f"Request line and headers are larger than {HEAD_MAX_BYTES} bytes.")
+            self.send_400_response(_HEAD_TOO_LARGE)
 
     def on_body(self, body: bytes) -> None:
         self._bare_bytes = 0

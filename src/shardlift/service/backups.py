@@ -137,6 +137,9 @@ def _unpack(file: IO[bytes], database: Path) -> dict[str, str]:
     It reads only ordinary files with the names that a backup has, so no archive can write anywhere else.
     """
     texts: dict[str, str] = {}
+    if not any(file.read(tarfile.BLOCKSIZE)):  # tarfile would take zeros for LZMA, and read all of them
+        raise _no_backup("it is empty, or begins with zeros")
+    file.seek(0)
     try:
         with tarfile.open(fileobj=file, mode="r:*") as archive:
             for member in archive:

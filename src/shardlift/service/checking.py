@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from shardlift.clock import Clock
 from shardlift.engine.protocol import Engine
-from shardlift.errors import EngineError, RefusedError
+from shardlift.errors import BusyError, EngineError, RefusedError
 from shardlift.execution.backend import Backend
 from shardlift.hosts.protocol import Owner
 from shardlift.model import Cluster, Finding, Forecast, Image, Observation, Severity, TaskKind
@@ -22,6 +22,21 @@ from shardlift.service.host_reports import host_reports
 from shardlift.service.looks import observe
 from shardlift.service.move_check import foreseen, surveyed
 from shardlift.service.requests import CheckReport, FileChange, Intent
+from shardlift.store.store import require_free
+
+CLUSTER_FREE = "cluster_free"
+
+
+def require_checkable(cluster: Cluster) -> None:
+    """Raise BusyError with a finding during a task, because the rules would blame others for its settings."""
+    try:
+        require_free(cluster)
+    except BusyError as error:
+        reason = "Shardlift works on the cluster, and checks it only afterwards"
+        error.findings = (
+            Finding(CLUSTER_FREE, Severity.BLOCK, cluster.name, reason, error.message, error.remedy or ""),
+        )
+        raise
 
 
 async def check_intent(backend: Backend, clock: Clock, cluster: Cluster, image: Image, intent: Intent) -> CheckReport:

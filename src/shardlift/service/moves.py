@@ -10,30 +10,32 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
-import structlog
-
 from shardlift.errors import NotFoundError, RefusedError, UsageError
 from shardlift.model import (
     AWARE_OF,
     AZ_MIGRATE,
     MULTI_AZ_CHANGE,
     Cluster,
+    Finding,
     InstanceType,
     Node,
+    Severity,
     Strategy,
     TaskKind,
     ZoneChange,
 )
+from shardlift.model.cluster import present_name
 from shardlift.model.values import listed, spelled
 from shardlift.planning.zone_changes import spread
 from shardlift.printed import command
+from shardlift.readable import some
 from shardlift.service.requests import Intent, MigrateRequest, Move, ReplaceRequest, RestartRequest
 
 ALL = "all"
 ACTIONS = {MigrateRequest: "az_migrate", ReplaceRequest: "replace", RestartRequest: "restart"}  # in the audit log
 ZONE = re.compile(r"[A-Za-z0-9_.-]{1,64}")
+ZONE_KNOWN = "zone_known"
 _NAMED_MAX = 10
-_log = structlog.get_logger(__name__)
 
 
 def intent_of(cluster: Cluster, request: Move, spare_hosts: Mapping[str, str] | None) -> Intent:
@@ -51,11 +53,13 @@ def intent_of(cluster: Cluster, request: Move, spare_hosts: Mapping[str, str] | 
     return _restart(cluster, request)
 
 
-def check_migration(cluster: Cluster, request: MigrateRequest, known_zones: frozenset[str], *, closed: bool) -> None:
+def check_migration(
+    cluster: Cluster, request: MigrateRequest, known_zones: frozenset[str], *, closed: bool
+) -> tuple[Finding, ...]:
     """Check all of the request that does not depend on where the nodes are now, even while a task moves them.
 
-    If the zones are `closed`, raises NotFoundError for a target that is not among `known_zones`. Otherwise raises
-    UsageError with the wrong field: `inst_type`, `source_az`, `target_az`.
+    Returns a warning for each target that is not among `known_zones`. Raises NotFoundError for it if the zones are
+    `closed`, or if only its case differs. Raises UsageError with the field `inst_type`, `source_az` or `target_az`.
     """
     of_type(cluster, request.inst_type, "inst_type")
     source, target = _zones(request.source, "source_az"), _zones(request.target, "target_az")
@@ -64,19 +68,33 @@ def check_migration(cluster: Cluster, request: MigrateRequest, known_zones: froz
     if not known_zones & {*source}:
         raise _none_there(request, known_zones)
     unknown = [zone for zone in target if zone not in known_zones]
-    if unknown and not closed:
-        _log.warning(
-            "new_zone",
-            reason=f"cluster {cluster.name} is the first of its project with nodes in {unknown[0]}",
-            remedy="if you set SHARDLIFT_ZONES to your zones, Shardlift refuses others",
+    by_letters = {zone.lower(): zone for zone in sorted(known_zones)}
+    if mistyped := next((zone for zone in unknown if zone.lower() in by_letters), None):
+        meant = by_letters[mistyped.lower()]
+        raise NotFoundError(
+            f"there is no zone {mistyped}, but there is {meant}",
+            field="target_az",
+            value=mistyped,
+            remedy=f"write {meant}; if you mean another zone, add {mistyped} to SHARDLIFT_ZONES",
         )
-    elif unknown:
+    if unknown and closed:
         raise NotFoundError(
             f"there is no zone {unknown[0]}",
             field="target_az",
             value=unknown[0],
             remedy=f"{_others(known_zones - {*source})}add the zone to SHARDLIFT_ZONES",
         )
+    return tuple(
+        Finding(
+            ZONE_KNOWN,
+            Severity.WARN,
+            zone,
+            "this zone is new: no node of the project is there",
+            f"the known zones are {some(sorted(known_zones - {''}))}",
+            "check its spelling; if you set SHARDLIFT_ZONES to your zones, Shardlift refuses others",
+        )
+        for zone in unknown
+    )
 
 
 def _migration(cluster: Cluster, request: MigrateRequest) -> Intent:
@@ -134,7 +152,7 @@ def _dealt(cluster: Cluster, to_zones: Mapping[str, str], spare_hosts: Mapping[s
 
 def _replacement(cluster: Cluster, request: ReplaceRequest, spare_hosts: Mapping[str, str]) -> Intent:
     """Replace one node. It keeps its id, name and zone. Raises NotFoundError for an unknown node."""
-    node = next((one for one in cluster.nodes if request.node in (one.id, one.name)), None)
+    node = cluster.find(request.node)
     if node is None:
         raise NotFoundError(
             f"cluster {cluster.name} has no node {request.node!r}",
@@ -200,7 +218,8 @@ def _matching(cluster: Cluster, by: str, value: str) -> frozenset[str]:
     if by == "role":
         nodes: Iterable[Node] = (node for word in sorted(words) for node in of_type(cluster, spelled(word), "value"))
     elif by == "node":
-        nodes = (node for node in cluster.nodes if words & {node.id, node.name})
+        refs = words | {*map(present_name, words)}
+        nodes = (node for node in cluster.nodes if node.id in refs or node.name in refs)
     else:
         nodes = (node for node in cluster.nodes if node.zone in words)
     return frozenset(node.name for node in nodes)

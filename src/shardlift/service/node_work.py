@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+
+import structlog
 
 from shardlift.clock import Clock
 from shardlift.errors import UsageError
 from shardlift.execution.backend import Backend
-from shardlift.hosts.protocol import Machines, Owner
+from shardlift.hosts.protocol import Driver, Machines, Owner
 from shardlift.hosts.scripts import script_of
-from shardlift.model import Cluster, Image, Task
+from shardlift.model import Cluster, Finding, Image, Task
 from shardlift.service import moves
 from shardlift.service.adoption import Adoption
 from shardlift.service.audit import note
@@ -23,6 +25,8 @@ from shardlift.settings import Settings
 from shardlift.store.store import Store, require_free
 
 Submit = Callable[[Cluster, Image, Intent, Keep], Awaitable[Task]]
+
+_log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True)
@@ -41,7 +45,8 @@ class NodeWork:
         note(moves.ACTIONS[type(request)], project_id=cluster.project_id, cluster_id=cluster.id)
         cluster = await self._adoption.refreshed(cluster)
         if isinstance(request, MigrateRequest):
-            await self._check_zones(cluster, request)
+            for new in await self._check_zones(cluster, request):
+                _log.warning("new_zone", cluster=cluster.name, zone=new.subject, reason=new.reason, remedy=new.remedy)
             require_free(cluster)  # before the nodes are chosen: a running task moves them
         intent = moves.intent_of(cluster, request, self._spare_hosts(cluster))
         require_free(cluster)  # before the image is chosen: a running task changes it
@@ -50,11 +55,14 @@ class NodeWork:
 
     async def check(self, cluster: Cluster, request: Move) -> CheckReport:
         cluster = await self._adoption.refreshed(cluster, keep=False)
-        if isinstance(request, MigrateRequest):
-            await self._check_zones(cluster, request)
+        new_zones = await self._check_zones(cluster, request) if isinstance(request, MigrateRequest) else ()
+        if not isinstance(self._backend.hosts(cluster), Driver) and not request.policy.operated:
+            # As for an upgrade, only the start must say who works on the hosts.
+            request = replace(request, policy=replace(request.policy, by_hand=True))
         intent = moves.intent_of(cluster, request, self._spare_hosts(cluster))
         await self._require_possible(cluster, intent)
-        return await check_intent(self._backend, self._clock, cluster, self._image_of(cluster, intent), intent)
+        report = await check_intent(self._backend, self._clock, cluster, self._image_of(cluster, intent), intent)
+        return replace(report, findings=(*new_zones, *report.findings))
 
     def _spare_hosts(self, cluster: Cluster) -> Mapping[str, str] | None:
         """Return the spare hosts of the cluster. None if Shardlift gives its nodes another zone where they are."""
@@ -78,11 +86,11 @@ class NodeWork:
                 remedy="leave out --reboot, or reboot these hosts yourself",
             )
 
-    async def _check_zones(self, cluster: Cluster, request: MigrateRequest) -> None:
+    async def _check_zones(self, cluster: Cluster, request: MigrateRequest) -> tuple[Finding, ...]:
         """Check the request with the zones of the setting and of the project. Without the setting, new ones count."""
         known = self._settings.zone_names | await self._store.zones(cluster.project_id)
         known |= frozenset(self._spare.of(cluster).values())
-        moves.check_migration(cluster, request, known, closed=bool(self._settings.zone_names))
+        return moves.check_migration(cluster, request, known, closed=bool(self._settings.zone_names))
 
     def _image_of(self, cluster: Cluster, intent: Intent) -> Image:
         return self._backend.target(cluster, moves.one_image(cluster, intent.chosen or ()))

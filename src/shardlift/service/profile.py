@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import tomllib
 from contextlib import suppress
 from dataclasses import asdict, replace
 from pathlib import Path
@@ -14,7 +13,7 @@ import structlog
 
 from shardlift.errors import UsageError
 from shardlift.home import write_file
-from shardlift.reading import text_of
+from shardlift.reading import toml_of
 from shardlift.service.requests import Credentials
 
 if TYPE_CHECKING:  # the command line reads the profile without the service, which is slow to import
@@ -27,7 +26,7 @@ _log = structlog.get_logger(__name__)
 
 def read_credentials(path: Path) -> Credentials:
     """Read a profile. Raises OSError without a file, and ValueError, KeyError or TypeError for a damaged one."""
-    return Credentials(**tomllib.loads(text_of(path.read_bytes(), "#"))["default"])
+    return Credentials(**toml_of(path.read_bytes())["default"])
 
 
 def profile_of(path: Path) -> Credentials | None:

@@ -47,7 +47,7 @@ from shardlift.service.adoption import Adopted, Adoption
 from shardlift.service.agencies import ACTION_OF, Agencies
 from shardlift.service.aside import aside
 from shardlift.service.audit import Audit, note
-from shardlift.service.checking import check_intent, look
+from shardlift.service.checking import check_intent, look, require_checkable
 from shardlift.service.clusters import ClusterMaker, validate
 from shardlift.service.control import TaskControl
 from shardlift.service.following import Follower
@@ -316,7 +316,7 @@ class Service:
         A rehearsal brings the image to the hosts, and removes it again.
         """
         cluster = await self.adoption.refreshed(await self.cluster(request.cluster_id, project_id), keep=False)
-        require_free(cluster)  # the rules would blame others for the settings of a running task
+        require_checkable(cluster)
         image, intent = self.backend.target(cluster, request.image), upgrade_intent(cluster, request)
         if not intent.rehearse:
             with self.activities.recording(cluster.id):
@@ -368,7 +368,7 @@ class Service:
     async def check_move(self, request: Move, project_id: str | None = None) -> CheckReport:
         """Check what `move` would do. Changes nothing."""
         cluster = await self.cluster(request.cluster_id, project_id)
-        require_free(cluster)
+        require_checkable(cluster)
         with self.activities.recording(cluster.id):
             return await self._node_work.check(cluster, request)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime
@@ -12,7 +13,7 @@ from typing import Any, TypeVar
 from pydantic import TypeAdapter
 from sqlalchemy import Column, Row, Select, Table, Text, cast, select
 
-from shardlift.model import Cluster, Node, Plan, Policy, StepRow, Task, Version, Wait, Window
+from shardlift.model import Cluster, Node, Plan, Policy, StepRow, Task, Version, Wait, WaitKind, Window, paused
 
 T = TypeVar("T")
 
@@ -80,8 +81,22 @@ def wait_from(text: str | None, until: datetime | None) -> Wait | None:
     """Return the wait of a task or an upgrade path. Earlier versions stored a text for people."""
     if text is None:
         return None
-    waits = Wait.from_progress(json.loads(text) if text.startswith("{") else {"waiting_for": text})
+    waits = Wait.from_progress(json.loads(text)) if text.startswith("{") else _earlier_wait(text)
     return None if waits is None else replace(waits, until=until)
+
+
+def _earlier_wait(text: str) -> Wait | None:
+    """Return the wait of such a text. A task at rest keeps it until it goes on, which can take days."""
+    found = re.search(r"`shardlift task (?:policy|resume) ([\w-]{1,64})", text)
+    if found and text.startswith("its maintenance window"):
+        return Wait(WaitKind.WINDOW, text.partition("; to go on")[0], {"task_id": found[1]})
+    if found and text.startswith("it is paused"):
+        return paused(found[1])
+    if found and text.startswith("paused by its gates, "):
+        closed = text.removeprefix("paused by its gates, ").partition(": put right")[0]
+        reason = f"an operator to reduce the load and resume it; its gates were {closed}"
+        return Wait(WaitKind.PAUSE, reason, {"task_id": found[1]})
+    return Wait.from_progress({"waiting_for": text})
 
 
 def spare_from(text: str) -> Node:

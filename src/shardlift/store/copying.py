@@ -23,7 +23,6 @@ from shardlift.store.tables import audit_chain, cluster, metadata, route, route_
 _BATCH = 500
 # Both kinds of database then sort texts by their bytes.
 _BYTES = {"sqlite": "BINARY", "postgresql": "C"}
-_NOT_AUDIT = [table for table in metadata.sorted_tables if not table.name.startswith("audit")]
 
 Rows = dict[Table, list[dict[str, Any]]]
 
@@ -43,18 +42,19 @@ def copy_rows(source: Connection, target: Connection) -> int:
     return sum(_compare(source, target, table) for table in tables)
 
 
-async def rows_now(database: Database) -> Rows:
-    """Return all rows besides the audit log, for `put_back`."""
+async def rows_now(database: Database, *, audit: bool = False) -> Rows:
+    """Return all rows besides the audit log, or only those of the `audit` log, for `put_back`."""
+    tables = [table for table in metadata.sorted_tables if table.name.startswith("audit") == audit]
     async with database.read() as connection:
-        return {table: [row._asdict() for row in await connection.execute(select(table))] for table in _NOT_AUDIT}
+        return {table: [row._asdict() for row in await connection.execute(select(table))] for table in tables}
 
 
 async def put_back(database: Database, rows: Rows) -> None:
-    """Replace all rows besides the audit log by these."""
+    """Replace all rows of these tables."""
     async with database.write() as connection:
-        for table in reversed(_NOT_AUDIT):
+        for table in reversed(rows):
             await connection.execute(delete(table))
-        for table in filter(rows.get, _NOT_AUDIT):
+        for table in filter(rows.get, rows):
             await connection.execute(insert(table), rows[table])
 
 

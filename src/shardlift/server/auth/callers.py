@@ -281,6 +281,10 @@ async def read_body(request: Request) -> bytes:
     """
     if not _BODY_HEADERS & {name for name, _ in request.scope["headers"]}:
         return b""
+    too_large = ApiError(BODY_TOO_LARGE, f"The body is larger than {BODY_MAX_BYTES} bytes.")
+    announced = request.headers.get("content-length", "")
+    if announced.isdecimal() and float(announced) > BODY_MAX_BYTES:  # `int` refuses very many digits
+        raise too_large
     timeout_s = cast("Service", request.app.state.service).settings.request_timeout_s
     body = bytearray()
     try:
@@ -290,7 +294,7 @@ async def read_body(request: Request) -> bytes:
                     await turn.enter_async_context(limits_of(request).large_bodies)
                 body += chunk
                 if len(body) > BODY_MAX_BYTES:
-                    raise ApiError(BODY_TOO_LARGE, f"The body is larger than {BODY_MAX_BYTES} bytes.")
+                    raise too_large
     except TimeoutError:
         raise ApiError(BAD_PARAMETER, f"The body did not arrive within {timeout_s:g} seconds.") from None
     return bytes(body)

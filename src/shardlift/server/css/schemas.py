@@ -74,7 +74,7 @@ class UpgradeCoreBody(BaseModel):
         ge=1,
         le=1000,
         strict=True,
-        description="Up to how many nodes are upgraded at the same time. With more than one, nodes keep their data",
+        description="Up to how many nodes are upgraded at the same time. Nodes that stop together keep their data",
     )
 
 

@@ -4,13 +4,15 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Annotated, Literal
 
+import structlog
 from fastapi import APIRouter, Depends, Path, Query, Request, Response
 from pydantic import Field
 
-from shardlift.errors import NotFoundError, RefusedError
-from shardlift.model import Cluster, Strategy, Task, TaskKind
+from shardlift.errors import NotFoundError, RefusedError, UsageError
+from shardlift.model import Strategy, Task, TaskKind
 from shardlift.server.auth.callers import Caller, CssCluster, Located, css_caller
 from shardlift.server.bodies import css_parsed
 from shardlift.server.css import schemas, strict
@@ -35,6 +37,8 @@ from shardlift.service.requests import UpgradeRequest
 router = APIRouter(prefix="/v1.0/{project_id}", tags=["CSS"])
 
 _PAGE_MAX = 1000
+
+_log = structlog.get_logger(__name__)
 
 
 @router.get(
@@ -117,19 +121,20 @@ async def upgrade_core(
     if strict.is_strict(request):
         strict.check_upgrade(found.cluster)
         load_check = load_check or "cluster_load_check" not in asked.model_fields_set
-    await found.service.upgrade(
+    await _begin(
+        request,
+        found,
         UpgradeRequest(
             cluster_id=found.cluster.id,
             image=image.id,
-            strategy=_css_strategy(found.cluster, asked.batch_size),
+            # Clients of CSS expect `drain`, unless the cluster has a strategy of its own.
+            strategy=Strategy.DRAIN if found.cluster.strategy is Strategy.AUTO else found.cluster.strategy,
             agency=agency,
             upgrade_type=type_of(request, UPGRADE_TYPES[asked.upgrade_type], found.cluster, image),
             backup_check=asked.indices_backup_check,
             load_check=load_check,
-            batch_size=asked.batch_size,
-            needs_batches=asked.batch_size > 1,
         ),
-        found.project_id,
+        asked.batch_size,
     )
 
 
@@ -164,14 +169,27 @@ async def retry_upgrade_task(
         raise ApiError(NOT_RETRYABLE, css_error(error).detail) from None
 
 
-def _css_strategy(cluster: Cluster, batch_size: int) -> Strategy:
-    """Return `drain`, which clients of CSS expect, unless the cluster has a strategy of its own.
-
-    Nodes stop together only if they keep their data.
-    """
-    if batch_size > 1:
-        return cluster.strategy if cluster.strategy.keeps_data else Strategy.AUTO
-    return Strategy.DRAIN if cluster.strategy is Strategy.AUTO else cluster.strategy
+async def _begin(request: Request, found: Located, one_by_one: UpgradeRequest, batch_size: int) -> None:
+    """Begin the upgrade in batches if that is possible. Otherwise begin it node by node, and log why."""
+    strategy, reason = found.cluster.strategy, ""
+    if strategy is Strategy.DRAIN and request.app.state.emulation is not None:
+        strategy = Strategy.AUTO  # there, `drain` is the default, and nobody's choice
+    if batch_size > 1 and strategy.keeps_data:
+        in_batches = replace(one_by_one, strategy=strategy, batch_size=batch_size, needs_batches=True)
+        try:
+            await found.service.upgrade(in_batches, found.project_id)
+        except UsageError as error:
+            if error.field != "batch_size":
+                raise
+            reason = error.message
+        else:
+            return
+    elif batch_size > 1:
+        reason = f"batch_size is {batch_size}, but the cluster's strategy {strategy} stops one node at a time"
+    await found.service.upgrade(one_by_one, found.project_id)
+    if reason:
+        remedy = "`shardlift docs strategies#batches` says when nodes form a batch"
+        _log.warning("no_batches", cluster=found.cluster.name, reason=reason, remedy=remedy)
 
 
 async def _task(found: Located, action_id: str) -> Task:

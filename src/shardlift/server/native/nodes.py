@@ -9,6 +9,7 @@ from typing import Annotated
 from fastapi import APIRouter, Path
 
 from shardlift.errors import NotFoundError, RefusedError
+from shardlift.model.cluster import present_name
 from shardlift.server.docs import body_of
 from shardlift.server.names import is_name
 from shardlift.server.native.access import Limit, OfCluster, OfTask, Start
@@ -46,6 +47,7 @@ async def task_nodes(task: OfTask, start: Start = 1, limit: Limit = 10) -> TaskN
 @router.get("/tasks/{task_id}/nodes/{node}", summary="One node of a task")
 async def task_node(task: OfTask, node: Annotated[str, Path(description="Name of the node")]) -> TaskNodeDocument:
     """With its 13 sub-steps, their evidence and their progress."""
+    node = node if node in task.total else present_name(node)
     if not is_name(node) or node not in task.total:
         remedy = "GET /api/v1/tasks/{task_id}/nodes lists them"
         raise NotFoundError("no such node in this task", remedy=remedy)

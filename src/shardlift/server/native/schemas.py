@@ -345,6 +345,7 @@ class NativeErrorBody(ErrorBody):
     field: str | None = Field(default=None, description="Name of the field that is wrong")
     value: Any = Field(default=None, description="Its value, as it was understood")
     remedy: str | None = Field(default=None, description="What to do about it")
+    ok: bool | None = Field(default=None, description="false in the answer to the check of a busy cluster")
     findings: list[FindingDocument] | None = Field(
         default=None, description="Findings of the rules, if they refused the request"
     )

@@ -47,7 +47,7 @@ async def finish(request: Request) -> Response:
     try:
         request.scope["session"] = json.loads(base64.urlsafe_b64decode(request.cookies.get(_COOKIE, "")))
         claims = (await _provider(request).authorize_access_token(request))["userinfo"]
-    except (OAuthError, JoseError, ValueError, KeyError, TypeError) as error:
+    except (OAuthError, JoseError, ValueError, KeyError, TypeError, RecursionError) as error:
         raise ForbiddenError(f"the sign-in failed: {error}", remedy="start again at /sign-in") from None
     service = service_of(request)
     person = _person(claims, service.settings)

@@ -1,0 +1,41 @@
+"""A test that uses `css_emulator` does not depend on the tests before it, although they share a server."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+TESTS = """
+import pytest
+
+urls = []
+
+
+@pytest.fixture
+def zone_d(monkeypatch):
+    monkeypatch.setenv("SHARDLIFT_ZONES", "zone-d")
+
+
+@pytest.mark.parametrize("run", [1, 2])
+def test_the_audit_log(css_emulator, run):
+    css = css_emulator
+    urls.append(css.url)
+    css.call("POST", f"/api/v1/clusters/{css.cluster_id}/snapshots", {"name": "mine"})
+    assert [one["action"] for one in css.call("GET", "/api/v1/audit")["records"]] == ["snapshot.create"]
+    assert len(set(urls)) == 1, "they share a server"
+
+
+def test_a_further_zone(zone_d, css_emulator):
+    css = css_emulator
+    css.call("POST", f"/api/v1/clusters/{css.cluster_id}/migrate/checks", {"source": "zone-a", "target": "zone-d"})
+"""
+
+
+def test_each_test_has_its_own_settings_and_audit_log(tmp_path: Path) -> None:
+    (tmp_path / "test_order.py").write_text(TESTS)
+    words = ("-q", "-p", "no:schemathesis", "-p", "no:cacheprovider")
+    ran = subprocess.run(
+        [sys.executable, "-m", "pytest", *words], cwd=tmp_path, capture_output=True, text=True, check=False
+    )
+    assert "3 passed" in ran.stdout, ran.stdout
