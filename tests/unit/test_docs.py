@@ -14,6 +14,8 @@ from shardlift.cli.main import COMMANDS
 from shardlift.model import Gates, Strategy, SubStep, WaitAction, commands_for
 from shardlift.planning import blocked_copies, new_indices
 from shardlift.planning.gates import gates_unknown
+from shardlift.service.checking import CLUSTER_FREE
+from shardlift.service.moves import ZONE_KNOWN
 from tests.unit.test_tools import load_tool
 
 ROOT = Path(__file__).parents[2]
@@ -62,7 +64,8 @@ def test_the_generated_lists_are_current(reference: Any):
 
 
 def test_rules_outside_the_lists_are_documented():
-    assert {blocked_copies.RULE, new_indices.RULE} <= sections((ROOT / "docs/rules.md").read_text("utf-8"))
+    outside = {blocked_copies.RULE, new_indices.RULE, CLUSTER_FREE, ZONE_KNOWN}
+    assert outside <= sections((ROOT / "docs/rules.md").read_text("utf-8"))
     gates = Gates(search_latency_ms=1, write_latency_ms=1, rejections=1, heap_percent=1, disk_percent=1)
     documented = {row[1].strip("`") for row in rows("docs/control.md", "`[a-z_]+`")}
     assert documented == {finding.rule for finding in gates_unknown(gates, "?")}
