@@ -17,7 +17,7 @@ from shardlift.execution.reindexing import Reindexing
 from shardlift.model import Cluster, ClusterStatus, Image, Rebuild, ReindexPlan
 from shardlift.planning.reindexing import mark_of, plan_rebuilds, too_old, useless
 from shardlift.printed import command
-from shardlift.service.audit import note
+from shardlift.service.audit import note, require_administrator
 from shardlift.service.operations import Operation, Operations, Progress
 from shardlift.store.leases import Lease, going_on
 from shardlift.store.store import Store, require_free
@@ -27,6 +27,11 @@ _AGAIN_S, _LOOK_S = 30.0, 300.0
 _log = structlog.get_logger(__name__)
 
 Owned = Callable[[str], AbstractAsyncContextManager[Lease]]
+
+
+def require_right_to_rebuild() -> None:
+    """Raise NotPermittedError unless the caller may rebuild indices, or let an upgrade path do that."""
+    require_administrator("rebuild indices, because that deletes the old ones")
 
 
 class IndexRebuilder:
@@ -64,6 +69,7 @@ class IndexRebuilder:
     async def begin(self, cluster: Cluster, image: Image) -> Operation:
         """Rebuild all indices that can be rebuilt, in the background. Raises RefusedError if there are none."""
         note("cluster.reindex", project_id=cluster.project_id, cluster_id=cluster.id, subject=image.reference)
+        require_right_to_rebuild()
         require_free(cluster)
         plan = await self.plan(cluster, image)
         if not plan.rebuilds:

@@ -43,7 +43,7 @@ from shardlift.service.audit import note
 from shardlift.service.checking import look
 from shardlift.service.operations import Operation
 from shardlift.service.path_starts import its_turn, snapshot_findings, snapshot_wait
-from shardlift.service.reindexing import IndexRebuilder
+from shardlift.service.reindexing import IndexRebuilder, require_right_to_rebuild
 from shardlift.service.requests import CheckReport, HopReport, Intent, UpgradePathReport, UpgradeRequest
 from shardlift.service.snapshots import Snapshots
 from shardlift.service.upgrade_types import require_hands
@@ -143,6 +143,8 @@ class UpgradePaths:
         `reindex`: between two hops, rebuild the indices that the next version cannot open.
         """
         note("route.begin", project_id=cluster.project_id, cluster_id=cluster.id)
+        if reindex:
+            require_right_to_rebuild()
         require_hands(cluster, self._backend.hosts(cluster), request.policy, request.strategy or cluster.strategy)
         await self.require_none(cluster)
         report = await self.plan(cluster, request, via)
@@ -173,6 +175,8 @@ class UpgradePaths:
         for request in requests:
             cluster = await self._store.cluster(request.cluster_id)
             note("route.begin", project_id=cluster.project_id, cluster_id=cluster.id)
+            if reindex:
+                require_right_to_rebuild()
             require_hands(cluster, self._backend.hosts(cluster), request.policy, request.strategy or cluster.strategy)
             require_free(cluster)
             await self.require_none(cluster)
@@ -202,6 +206,7 @@ class UpgradePaths:
     async def allow_rebuilds(self, cluster: Cluster) -> None:
         """Let the running path rebuild the indices that its next hop cannot open, and then go on."""
         note("route.reindex", project_id=cluster.project_id, cluster_id=cluster.id)
+        require_right_to_rebuild()
         await self._routes.allow_rebuilds(await self._running(cluster))
 
     async def running(self) -> dict[str, UpgradePath]:

@@ -29,7 +29,8 @@ class UpgradePathBody(UpgradeBody):
         default_factory=list, max_length=_VIA_MAX, description="Images that the upgrade path must include, in order"
     )
     reindex: Truth = Field(
-        default=False, description="Rebuild indices between two hops, if the next version cannot open them"
+        default=False,
+        description="Rebuild indices between two hops, if the next version cannot open them; only for administrators",
     )
 
 

@@ -49,7 +49,7 @@ async def show_cluster(visit: Visit, name: str) -> Response:
                 else trouble_lead(standing, may_act=visit.acts)
             )
         else:
-            lead = await task_lead_of(service, standing, may_act=visit.acts)
+            lead = await task_lead_of(service, standing, may_act=visit.acts, may_rebuild=visit.may(Role.ADMINISTRATOR))
         if (
             task is not None
             and not standing.is_idle
@@ -166,9 +166,9 @@ async def plan_rebuilds(visit: Visit, name: str, image: str = "") -> HTMLRespons
             form.values, plan = {"image": target.reference}, await service.rebuilder.plan(cluster, target)
     except ShardliftError as error:
         form.refuse(visit, error, "image")
-    return page(
-        visit, shown("rebuild.html", cluster=cluster, form=form, releases=offered, plan=plan), status=form.status
-    )
+    may_rebuild = visit.may(Role.ADMINISTRATOR)
+    part = shown("rebuild.html", cluster=cluster, form=form, releases=offered, plan=plan, may_rebuild=may_rebuild)
+    return page(visit, part, status=form.status)
 
 
 @router.post("/clusters/{name}/rebuild")

@@ -54,7 +54,9 @@ async def deeds_of(service: Service, task: Task) -> list[Deed]:
     ]
 
 
-async def task_lead_of(service: Service, standing: Standing, *, may_act: bool, deeds: list[Deed] | None = None) -> Lead:
+async def task_lead_of(
+    service: Service, standing: Standing, *, may_act: bool, may_rebuild: bool = False, deeds: list[Deed] | None = None
+) -> Lead:
     """Return the main card of the work on a cluster. Its trouble comes first, unless the task explains that."""
     work, task, path = standing.work, standing.task, standing.path
     if work is Work.INCOMPLETE:
@@ -67,9 +69,8 @@ async def task_lead_of(service: Service, standing: Standing, *, may_act: bool, d
             standings.image_of(service, standing.cluster, path.hops[path.begun].image_id),
             await old_indices(service, standing),
         )
-        return path_lead(
-            standing, goal, may_act=may_act, old_indices=len(old.rebuilds) + len(old.findings) if old else None
-        )
+        indices = len(old.rebuilds) + len(old.findings) if old else None
+        return path_lead(standing, goal, may_act=may_act, may_rebuild=may_rebuild, old_indices=indices)
     assert task is not None, "all other work has one"
     return task_lead(standing, await deeds_of(service, task) if deeds is None else deeds, may_act=may_act)
 
@@ -117,7 +118,9 @@ async def _values(visit: Visitor, task_id: str, *, may_act: bool) -> dict[str, A
     return await work_values(service, standing) | {
         "task": task,
         "may_act": may_act,
-        "lead": await task_lead_of(service, standing, may_act=may_act, deeds=deeds),
+        "lead": await task_lead_of(
+            service, standing, may_act=may_act, may_rebuild=may_act and visit.may(Role.ADMINISTRATOR), deeds=deeds
+        ),
         "picture": picture(standing, task, guess_s),
         "moments": history.moments(standing, task, deeds),
         "rules": list(history.rules(task)),

@@ -113,6 +113,7 @@ async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, A
         "releases": offered,
         "hops": hops,
         "may_act": visit.acts,
+        "may_rebuild": visit.may(Role.ADMINISTRATOR),
         "limits": LIMITS,
     }
     values |= {"strategies": strategies, "over_ssh": hosts.inspects, "by_hand": not isinstance(hosts, Driver)}

@@ -160,7 +160,9 @@ def too_old(standing: Standing) -> bool:
     return waits is not None and standing.work is Work.PATH_BLOCKED and waits.rules == ("index_compatible",)
 
 
-def path_lead(standing: Standing, goal: Image | None, *, may_act: bool, old_indices: int | None = None) -> Lead:
+def path_lead(
+    standing: Standing, goal: Image | None, *, may_act: bool, may_rebuild: bool, old_indices: int | None = None
+) -> Lead:
     """Return the card of an upgrade path without a running task. `goal`: the release of its next hop."""
     cluster, path = standing.cluster, standing.path
     assert path is not None, "the caller has looked"
@@ -188,11 +190,16 @@ def path_lead(standing: Standing, goal: Image | None, *, may_act: bool, old_indi
     found = findings if isinstance(findings, list) else []
     if too_old(standing) and not path.reindex:
         indices = count(old_indices or len(found), "index is", "indices are")
+        who, can = (
+            ("you", "Shardlift can") if may_rebuild else ("an administrator", "An administrator can let Shardlift")
+        )
+        ask = must_act(standing, may_act=may_act, answer="Yes", why="Ask an administrator")
         return replace(
             lead,
-            headline=text("{} waits for {}: {} too old for {}", cluster.name, you, indices, there),
-            detail=f"{so_far}Shardlift can rebuild these indices now, and then go on by itself.",
-            buttons=(Button("Rebuild them and go on", f"{url}/rebuild", post=True, main=True),),
+            headline=text("{} waits for {}: {} too old for {}", cluster.name, who, indices, there),
+            detail=f"{so_far}{can} rebuild these indices now, and then go on by itself.",
+            buttons=(Button("Rebuild them and go on", f"{url}/rebuild", post=True, main=True),) if may_rebuild else (),
+            facts=facts if may_rebuild else (ask, *facts[1:]),
         )
     again = text(" Shardlift tries again {}.", at_time(path.look_at, standing.now)) if path.look_at else ""
     todo = tuple(Todo(rich(f"{one['subject']}: {one['reason']}"), rich(sentence(one["remedy"]))) for one in found)

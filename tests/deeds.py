@@ -1,0 +1,128 @@
+"""What each route does, in the words of the table of rights in docs/security.md. That table says who may do it.
+
+A line is a method and a path. `C` is the path of a cluster in the CSS API, and `A` that of the native API. A route that
+needs more rights for some values has a further line: with these values in its path, or with a body.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+_DEEDS = {
+    "sign in": """
+        GET /sign-in; POST /sign-in; GET /sign-in/provider; GET /sign-in/return; GET /enter/{link}
+        GET /assets/{name}; GET /icons/{state}.svg""",
+    "read the API's documentation": "GET /docs; GET /docs/assets/{name}; GET /docs/start.js; GET /openapi.json",
+    "see clusters and tasks": """
+        GET /; GET /live/overview; GET /wall; GET /live/wall; GET /add; GET /help
+        GET /clusters/{name}; GET /live/clusters/{name}
+        GET /tasks/{task_id}; GET /live/tasks/{task_id}; GET /tasks/{task_id}/wall; GET /live/tasks/{task_id}/wall
+        GET /tasks/{task_id}/history; GET /tasks/{task_id}/report; GET /tasks/{task_id}/nodes/{number}""",
+    "check and plan upgrades": """
+        GET /clusters/{name}/upgrade; POST /clusters/{name}/upgrade/plan; GET /clusters/{name}/upgrade/report
+        POST A/clusters/{cluster}/checks; POST A/clusters/{cluster}/plan; POST A/clusters/{cluster}/route/checks""",
+    "read all of its project through the API": """
+        GET /v1.0/{project_id}/clusters; GET C; GET C/upgrade/detail; GET C/target/{upgrade_type}/images
+        GET C/index_snapshots; GET C/index_snapshot/policy; GET C/vpcepservice/connections
+        GET A/clusters; GET A/clusters/{cluster}; GET A/clusters/{cluster}/activities; GET A/clusters/{cluster}/targets
+        GET A/clusters/{cluster}/tasks; GET A/clusters/{cluster}/route; GET A/clusters/{cluster}/spare-hosts
+        GET A/clusters/{cluster}/snapshots; GET A/clusters/{cluster}/events
+        GET A/tasks/{task_id}; GET A/tasks/{task_id}/plan; GET A/tasks/{task_id}/events
+        GET A/tasks/{task_id}/nodes; GET A/tasks/{task_id}/nodes/{node}
+        GET A/images; GET A/images/{image}; GET A/keys; GET A/agencies; GET A/audit; GET A/faults; GET /metrics""",
+    "share the page": """
+        POST A/page-links; POST A/page-links {"person": "root", "shared": true}
+        GET /share; POST /share; POST /share/{link_id}/end; POST /share/end""",
+    "open the rest of the page": """
+        GET /activity; GET /releases; GET /jobs/{operation_id}; GET /live/jobs/{operation_id}
+        GET /clusters/{name}/snapshots; GET /live/clusters/{name}/snapshots; GET /clusters/{name}/rebuild
+        GET /clusters/{name}/more; GET /clusters/{name}/nodes/{kind}; GET /tasks/{task_id}/more
+        GET /tasks/{task_id}/rules; GET /groups/{operation_id}""",
+    "run tasks": """
+        POST C/inst-type/{inst_type}/image/upgrade; PUT C/upgrade/{action_id}/retry
+        POST C/inst-type/{inst_type}/azmigrate; PUT C/instance/{instance_id}/replace
+        POST C/restart; POST C/rolling_restart; POST C/rolling-restart
+        POST /v2.0/{project_id}/clusters/{cluster_id}/restart
+        POST /v2.0/{project_id}/clusters/{cluster_id}/rolling_restart
+        POST /v2.0/{project_id}/clusters/{cluster_id}/rolling-restart
+        POST A/clusters/{cluster}/upgrade; POST A/clusters/{cluster}/runbook
+        POST A/clusters/{cluster}/route; POST A/clusters/{cluster}/route/resume; POST A/clusters/{cluster}/route/abort
+        POST A/clusters/{cluster}/migrate; POST A/clusters/{cluster}/migrate/checks
+        POST A/clusters/{cluster}/replace; POST A/clusters/{cluster}/replace/checks
+        POST A/clusters/{cluster}/restart; POST A/clusters/{cluster}/restart/checks
+        POST A/tasks/{task_id}/retry; POST A/tasks/{task_id}/pause; POST A/tasks/{task_id}/resume
+        POST A/tasks/{task_id}/approve; PATCH A/tasks/{task_id}/policy; POST A/tasks/{task_id}/abort
+        POST /clusters/{name}/upgrade; GET /clusters/{name}/upgrade/commands; POST /clusters/{name}/path/{action}
+        POST /clusters/{name}/nodes/{kind}; POST /clusters/{name}/nodes/{kind}/checks
+        POST /groups/checks; POST /groups/{operation_id}; POST /jobs/{operation_id}/abort
+        POST /tasks/{task_id}/do/{action}; POST /tasks/{task_id}/rules""",
+    "repair clusters": "POST /clusters/{name}/start; POST /clusters/{name}/allocation",
+    "take and delete snapshots": """
+        POST C/index_snapshot; DELETE C/index_snapshot/{snapshot_id}; POST C/index_snapshot/policy
+        POST C/index_snapshot/setting; POST C/index_snapshot/auto_setting; DELETE C/index_snapshots
+        POST A/clusters/{cluster}/snapshots; DELETE A/clusters/{cluster}/snapshots/{snapshot}
+        POST /clusters/{name}/snapshots""",
+    "add faults": "POST A/faults; DELETE A/faults; DELETE A/faults/{fault_id}",
+    "manage projects, keys and agencies": """
+        GET A/projects; POST A/projects; POST A/keys; POST A/keys/{ak}/rotate; DELETE A/keys/{ak}
+        POST A/agencies; DELETE A/agencies/{agency}""",
+    "create and delete local clusters": """
+        POST A/clusters; DELETE A/clusters/{cluster}
+        POST /simulation; GET /clusters/{name}/remove; POST /clusters/{name}/remove""",
+    "pull images": """
+        POST A/images/refresh; POST A/images/{image}/pull; POST /releases/checks; POST /releases/{image}/pull""",
+    "rebuild indices": """
+        POST A/clusters/{cluster}/reindex; POST A/clusters/{cluster}/reindex/checks
+        POST A/clusters/{cluster}/route {"image": "opensearch:3.4.0", "reindex": true}
+        POST /clusters/{name}/rebuild; POST /clusters/{name}/path/rebuild""",
+    "follow and abort operations": "GET A/operations/{operation_id}; DELETE A/operations/{operation_id}",
+    "verify the audit log": "GET A/audit/verification",
+    "check by URL": "POST A/checks; POST /add/checks",
+    "adopt, inspect and forget clusters": """
+        POST A/adoptions; GET A/clusters/{cluster}/hosts; DELETE A/adoptions/{cluster}; POST /add""",
+    "name hosts, programs, scripts and hooks": """
+        PUT A/clusters/{cluster}/hook; DELETE A/clusters/{cluster}/hook
+        PUT A/clusters/{cluster}/spare-hosts/{host}; DELETE A/clusters/{cluster}/spare-hosts/{host}
+        POST A/clusters/{cluster}/upgrade {"image": "opensearch:3.4.0", "policy": {"host_command": ["/none"]}}
+        POST A/clusters/{cluster}/checks {"image": "opensearch:3.4.0", "policy": {"host_command": ["/none"]}}
+        POST A/clusters/{cluster}/route {"image": "opensearch:3.4.0", "policy": {"host_command": ["/none"]}}
+        POST A/clusters/{cluster}/migrate {"source": "a", "target": "b", "policy": {"host_command": ["/none"]}}
+        POST A/clusters/{cluster}/restart {"script": "/none"}
+        POST A/clusters/{cluster}/replace {"node": "none", "host": "host.invalid"}
+        POST /clusters/{name}/nodes/replace {"node": "none", "host": "host.invalid"}
+        POST /clusters/{name}/nodes/replace/checks {"node": "none", "host": "host.invalid"}""",
+    "add images": "POST A/images; POST /releases",
+    "manage the master key": "GET A/masterkey; POST A/masterkey/rotate",
+    "sign out": "POST /enter/{link}; POST /sign-out",  # the last, because a caller needs its sign-in until then
+}
+_BEGINNINGS = {"A": "/api/v1", "C": "/v1.0/{project_id}/clusters/{cluster_id}"}
+
+
+@dataclass(frozen=True)
+class Call:
+    deed: str
+    method: str
+    path: str
+    body: dict[str, Any]
+
+    def __str__(self) -> str:
+        return f"{self.method} {self.path} {self.body or ''}".strip()
+
+    @property
+    def door(self) -> str:
+        if self.path.startswith(("/api/", "/metrics")):
+            return "native"
+        return "css" if self.path.startswith(("/v1.0/", "/v2.0/")) else "page"
+
+
+def _calls() -> Iterator[Call]:
+    for deed, lines in _DEEDS.items():
+        for line in lines.strip().replace(";", "\n").splitlines():
+            method, path, *body = line.split(maxsplit=2)
+            yield Call(deed, method, _BEGINNINGS.get(path[0], "/") + path[1:], json.loads(*body or ["{}"]))
+
+
+CALLS = tuple(_calls())

@@ -1,0 +1,202 @@
+"""Each route lets in exactly those whom docs/security.md names, and no key touches the sign-ins of others."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import defaultdict
+from collections.abc import AsyncIterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import httpx
+import pytest
+import pytest_asyncio
+from fastapi.routing import iter_route_contexts
+
+from shardlift.clock import SystemClock
+from shardlift.emulator.faults import create_app_with_faults
+from shardlift.model import Access, SshLogin, Wait, WaitKind
+from shardlift.server.auth.signing import sign
+from shardlift.server.web.live import SIGNED_OUT
+from shardlift.service.requests import Credentials, UpgradeRequest
+from shardlift.service.sessions import Person, Role
+from shardlift.store.copying import rows_now
+from shardlift.store.encryption import Encryption
+from shardlift.store.hooks import seal_access
+from shardlift.store.upgrade_paths import UpgradePathStore
+from tests.api_client import ApiClient, assert_error, open_api
+from tests.api_world import NEW, World, add_cluster, make_world
+from tests.deeds import CALLS, Call
+from tests.page_client import BASE, Browser, entered, page_link, with_token
+from tests.samples import make_cluster
+from tests.unit.test_docs import rows
+
+pytestmark = pytest.mark.asyncio(loop_scope="session")
+
+LEVELS = ["anybody", "guest", "viewer", "project", "administrator", "owner"]
+STATED = {deed: row[0] for row in rows("docs/security.md", "|".join(LEVELS)) for deed in row[2].split("; ")}
+OLD_ES, NEW_ES = "elasticsearch:7.17.28", "elasticsearch:9.2.8"
+
+
+@dataclass
+class Caller:
+    """Somebody with a browser, and perhaps with a token and a key."""
+
+    browser: Browser
+    token: str = ""
+    key: Credentials | None = None
+    csrf: str = ""
+
+    async def send(self, call: Call, names: dict[str, str]) -> httpx.Response:
+        path = call.path.format_map(defaultdict(lambda: "none", names))
+        if call.door == "page":
+            form = {"csrf": self.csrf, **call.body} if call.method == "POST" else None
+            return await self.browser.request(call.method, path, data=form, params={"image": NEW})
+        body = b"" if call.method == "GET" else json.dumps(call.body).encode()
+        headers = {"X-Auth-Token": self.token} if self.token else {}
+        if call.door == "css" and self.key:
+            headers = sign(call.method, BASE + path, ak=self.key.ak, sk=self.key.sk, now=SystemClock().now(), body=body)
+        return await self.browser.request(call.method, path, headers={**headers, "accept": "*/*"}, content=body)
+
+
+async def caller_of(world: World, level: str) -> Caller:
+    api, keys = world.api, world.service.keys
+    if level == "anybody":
+        return Caller(Browser(api))
+    key = await keys.create(world.mine.project_id, administrator=level == "administrator", viewer=level == "viewer")
+    if level == "stranger":
+        key = await world.service.create_project("stranger")
+    token = api.app.state.owner_token if level == "owner" else key.token
+    browser = await entered(api, await page_link(api, token, shared=level == "guest"))
+    own = Caller(browser, "" if level == "guest" else token, None if level in {"guest", "owner"} else key)
+    return replace(own, csrf=await browser.csrf())
+
+
+def is_refusal(answer: httpx.Response) -> bool:
+    if answer.headers.get("content-type") == "application/json":
+        return answer.json().get("error_code") in {"CSS.0010", "APIGW.0301"}
+    forbidden = answer.status_code == 403 and re.search("may only look|[Oo]nly (an admin|the owner)", answer.text)
+    return bool(forbidden) or answer.content == SIGNED_OUT or "/sign-in?" in answer.headers.get("location", "")
+
+
+@pytest_asyncio.fixture(loop_scope="session")
+async def own(fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[World]:
+    """A home of its own behind the app of `shardlift serve`. It knows no repository of releases."""
+    monkeypatch.setattr("shardlift.images.releases.maven_urls", lambda _: ())
+    async with open_api(fast_home, clock=SystemClock()) as api:
+        yield await make_world(ApiClient(api.service, create_app_with_faults(api.service), api.clock))
+        await api.service.operations.close()
+
+
+async def names_in(world: World) -> dict[str, str]:
+    """Return what paths name. A task runs on the cluster, so the calls that are let in can destroy nothing."""
+    job = await (await with_token(world.api, world.mine.token)).press(
+        "/groups/checks", **{f"cluster:{world.cluster.id}": "yes", "image": NEW}
+    )
+    task, cluster = (await world.upgrade()).id, world.cluster.id
+    names = {"project_id": world.mine.project_id, "cluster_id": cluster, "cluster": cluster, "name": cluster}
+    names |= {"task_id": task, "action_id": task, "operation_id": job.headers["location"].rpartition("/")[2]}
+    return names | {"inst_type": "all", "upgrade_type": "same", "kind": "restart", "action": "resume", "number": "1"}
+
+
+async def stored(world: World) -> object:
+    """Return the database without the audit log, the sign-ins and the last use of keys."""
+    rows = {table.name: found for table, found in (await rows_now(world.service.store.database)).items()}
+    return rows | {"session": None, "access_key": [{**row, "last_used_at": None} for row in rows["access_key"]]}
+
+
+async def test_each_route_has_a_deed_and_each_deed_a_level(api: ApiClient) -> None:
+    routes = iter_route_contexts(create_app_with_faults(api.service).routes)
+    served = {(method, route.path) for route in routes for method in route.methods}
+    assert sorted(served - {(call.method, call.path) for call in CALLS}) == [], "say in tests/deeds.py what it does"
+    patterns = [(method, re.sub(r"{(action|kind)}", r"[^/]+", path)) for method, path in served]
+    assert [
+        str(one) for one in CALLS if not any(one.method == m and re.fullmatch(p, one.path) for m, p in patterns)
+    ] == []
+    assert {call.deed for call in CALLS} == STATED.keys()
+
+
+@pytest.mark.parametrize("level", LEVELS)
+async def test_each_route_lets_in_whom_the_manual_names(own: World, level: str) -> None:
+    names, caller = await names_in(own), await caller_of(own, level)
+    doors = {"guest": {"page"}, "owner": {"page", "native"}}.get(level, {"page", "native", "css"})
+    allowed = [one for one in CALLS if LEVELS.index(STATED[one.deed]) <= LEVELS.index(level) and one.door in doors]
+    before = await stored(own)
+    let_in = [str(one) for one in CALLS if one not in allowed and not is_refusal(await caller.send(one, names))]
+    assert (let_in, await stored(own)) == ([], before)
+    answers = {str(one): await caller.send(one, names) for one in allowed}
+    assert [call for call, answer in answers.items() if is_refusal(answer) or answer.status_code == 500] == []
+    if level in {"anybody", "guest", "viewer"}:
+        assert await stored(own) == before, "what they may do changes nothing"
+
+
+async def test_the_page_has_nothing_of_another_project(own: World) -> None:
+    names, caller = await names_in(own), await caller_of(own, "stranger")
+    before = await stored(own)
+    for call in (one for one in CALLS if one.door == "page"):
+        answer = await caller.send(call, names)
+        assert own.cluster.name not in re.findall(r"\w+", answer.text), str(call)
+        if re.search("/clusters/|{task_id}|{operation_id}", call.path):
+            assert answer.status_code == 404 or is_refusal(answer), str(call)
+    assert await stored(own) == before
+
+
+@pytest.mark.parametrize("level", ["viewer", "project", "administrator"])
+async def test_whatever_a_key_does_the_sign_ins_of_others_stay(own: World, level: str) -> None:
+    """All have the same name. An administrator can also rotate or revoke a key, which this one does not name."""
+    api, sessions = own.api, own.service.sessions
+    colleague = Person("root", Role.OPERATOR, None, account="of the provider")
+    links = [await sessions.link(colleague), await sessions.link(colleague.guest, shared=True, wall=True)]
+    for token in (api.app.state.owner_token, own.mine.token):
+        links += [(await page_link(api, token, shared=shared)).rpartition("/")[2] for shared in (False, True)]
+    others = [(await sessions.open(link)).token for link in links]
+    before = await sessions.find_all(others), [await sessions.behind(link) for link in links]
+    shared = await sessions.shared(Person("root", Role.OWNER, None))
+    assert (len(before[0]), len(shared)) == (6, 3)
+
+    names, caller = await names_in(own), await caller_of(own, level)
+    for call in (one for one in CALLS if one.method != "GET"):
+        for link in shared if "{link_id}" in call.path else shared[:1]:
+            await caller.send(call, names | {"link_id": link.id, "link": link.id})
+    assert (await sessions.find_all(others), [await sessions.behind(link) for link in links]) == before
+    actors = {row.actor for row in (await own.service.audit.list(limit=1000)).items}
+    assert {f"person:root (key {caller.key.ak[:8]})", caller.key.ak} <= actors
+    assert "person:root" not in actors
+
+
+async def test_only_an_administrator_lets_a_path_rebuild_indices(world: World) -> None:
+    cluster = await add_cluster(world.api, world.mine, "mail", "az-a", image=OLD_ES)
+    administrator = await world.service.keys.create(world.mine.project_id, administrator=True)
+    operator, ours = [await with_token(world.api, key.token) for key in (world.mine, administrator)]
+    here, paths = f"/clusters/{cluster.id}", world.service.upgrade_paths
+    plans = [(await one.get(f"{here}/upgrade?image={NEW_ES}")).text for one in (operator, ours)]
+    assert ['name="reindex"' in plan for plan in plans] == [False, True]
+    for snapshot in ("", "yes"):
+        answer = await operator.press(f"{here}/upgrade", image=NEW_ES, reindex="yes", snapshot=snapshot)
+        assert (answer.status_code, "Only an administrator may rebuild" in answer.text) == (403, True)
+    assert await paths.of_cluster(cluster) == ()
+
+    await paths.queue([UpgradeRequest(cluster.id, NEW_ES)])
+    finding = {"rule": "index_compatible", "subject": "index-1", "reason": "old", "remedy": "rebuild it"}
+    blocked = Wait(WaitKind.HOP_BLOCKED, "old", {"findings": [finding]})
+    await UpgradePathStore(world.service.store.database).wait((await paths.newest(cluster)).id, blocked, None)
+    for browser, may in ((operator, False), (ours, True)):
+        assert ("Rebuild them and go on" in (await browser.get(here)).text) is may
+        await browser.press(f"{here}/path/rebuild")
+        assert (await paths.newest(cluster)).reindex is may
+    records = (await world.service.audit.list(world.mine.project_id)).items
+    assert [(one.action, one.code) for one in records[:2]] == [("route.reindex", ""), ("route.reindex", "CSS.0010")]
+
+
+async def test_a_viewer_starts_no_check_that_works_on_hosts(own: World) -> None:
+    cluster = replace(make_cluster(own.mine.project_id, own.target, "far"), driver="ssh")
+    access = Access((), ssh=SshLogin(None, None, {node.name: "opensearch" for node in cluster.nodes}))
+    sealed = seal_access(Encryption(own.service.settings.master_key_path), cluster, access)
+    await own.service.store.add_cluster(replace(cluster, access=sealed))
+    viewer = replace(own, mine=await own.service.keys.create(own.mine.project_id, viewer=True))
+    for check in ("checks", "plan", "route/checks"):
+        refused = await viewer.call("POST", f"/api/v1/clusters/far/{check}", body={})
+        assert "works on its hosts" in assert_error(refused, 403, "CSS.0010")["message"]
+        assert_error(await own.call("POST", f"/api/v1/clusters/far/{check}", body={}), 400, "CSS.0001")
+        assert (await viewer.call("POST", f"/api/v1/clusters/books/{check}", body={"image": NEW})).status_code == 200
