@@ -29,7 +29,7 @@ class Case:
     """The requests `cause` lead to a finding of `rule` that has these `words`. Each of its ways out is tried.
 
     `source`: the function that makes its requests. `trouble` must happen before, and not afterwards; None if the only
-    request deletes what has the trouble. `asked`: `check`, `far` for a check with a target that opens none of the
+    request deletes what has the trouble. `engine`: None for both. `asked`: `check`, `far` for a check with a target that opens none of the
     indices, or `rebuild` for the plan to rebuild them.
     """
 
@@ -39,7 +39,7 @@ class Case:
     cause: tuple[Ask, ...]
     trouble: troubles.Trouble | None
     intent: Intent = field(default=_DRAIN)
-    engines: tuple[str, ...] = (OPENSEARCH, ELASTICSEARCH)
+    engine: str | None = None
     asked: str = "check"
 
 
@@ -68,7 +68,7 @@ CASES = {
         (*filled(shards=3), *filled("bad-too", shards=3, auto_expand_replicas="0-0")),
         troubles.red_without_a_node,
         _IN_PLACE,
-        (OPENSEARCH,),
+        OPENSEARCH,
     ),
     "writes wait for all copies": Case(
         "availability.writes_go_on",
@@ -81,16 +81,16 @@ CASES = {
         ),
         troubles.writes_fail_without_a_node,
         _IN_PLACE,
-        (OPENSEARCH,),
+        OPENSEARCH,
     ),
     "too many shards for two nodes": Case(
         "placement.shard_limit_room",
         "shard_limit_room",
-        "max_shards_per_node is 4",
-        (*filled(shards=3, replicas=1), both_layers("cluster.max_shards_per_node", 900, 4)),
+        "max_shards_per_node is 2",
+        (*filled(shards=3, replicas=1), both_layers("cluster.max_shards_per_node", 900, 2)),
         troubles.no_new_index_without_a_node,
         _IN_PLACE,
-        (OPENSEARCH,),
+        OPENSEARCH,
     ),
     "one replica too many": Case(
         "cluster_state._surplus_replicas",
@@ -223,7 +223,7 @@ CASES = {
         "(data_tier)",
         filled(index__routing__allocation__include___tier_preference="data_warm"),
         troubles.copies_stay,
-        engines=(ELASTICSEARCH,),
+        engine=ELASTICSEARCH,
     ),
     "a zone will have two nodes": Case(
         "zones.zone_ceiling",
@@ -240,7 +240,7 @@ CASES = {
         (*_EVERYWHERE, persistent(**_FORCED, **{f"{_AWARE}.balance": True})),
         troubles.no_new_index_in_two_zones,
         _MOVE,
-        (OPENSEARCH,),
+        OPENSEARCH,
     ),
     "the target does not know a setting of the cluster": Case(
         "leftovers.removal",
@@ -248,7 +248,7 @@ CASES = {
         UNKNOWN_LATER,
         (both_layers(UNKNOWN_LATER, "20s", "30s"),),
         troubles.still_listed("/_cluster/settings?flat_settings=true", UNKNOWN_LATER),
-        engines=(OPENSEARCH,),
+        engine=OPENSEARCH,
     ),
     "the cluster pretends to be Elasticsearch": Case(
         "readiness.clients_supported",
@@ -256,7 +256,7 @@ CASES = {
         _OVERRIDE,
         (persistent(**{_OVERRIDE: True}),),
         troubles.still_listed("/", '"7.10.2"'),
-        engines=(OPENSEARCH,),
+        engine=OPENSEARCH,
     ),
     "the target does not know a setting of an index": Case(
         "removed_settings._while_closed",
@@ -264,7 +264,7 @@ CASES = {
         UNKNOWN_TO_INDICES,
         filled(replicas=1, **{UNKNOWN_TO_INDICES: ["dvd"]}),
         troubles.still_listed("/bad/_settings?flat_settings=true", UNKNOWN_TO_INDICES),
-        engines=(OPENSEARCH,),
+        engine=OPENSEARCH,
     ),
     "an index is too old": Case("hosts._rebuild", "index_compatible", "bad", _PAIR, None, asked="far"),
     "an old index is closed": Case(

@@ -123,14 +123,16 @@ async def try_each_way(managed: ManagedCluster, case: Case) -> None:
         await follow(managed, case, number)
 
 
-@pytest.mark.parametrize(
-    ("managed", "name"),
-    [(engine, name) for engine in _HOPS for name, case in CASES.items() if engine in case.engines],
-    indirect=["managed"],
-    scope="module",
-)
+@pytest.mark.parametrize("name", [name for name, case in CASES.items() if case.engine is None])
 async def test_the_remedy_works(managed: ManagedCluster, name: str) -> None:
     await try_each_way(managed, CASES[name])
+
+
+async def test_the_remedies_for_this_engine_alone_work(managed: ManagedCluster, subtests: pytest.Subtests) -> None:
+    for name, case in CASES.items():
+        if case.engine == managed.real.image.engine:
+            with subtests.test(name):
+                await try_each_way(managed, case)
 
 
 async def test_a_limit_in_the_files_is_overridden(managed: ManagedCluster) -> None:
