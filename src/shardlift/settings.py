@@ -117,9 +117,16 @@ class Settings(BaseSettings):
     )
     oidc_client_id: str = Field(default="shardlift", description="name under which the provider knows this server")
     oidc_client_secret_file: str = Field(default="", description="file with the secret that the provider has given it")
+    oidc_scopes: str = Field(
+        default="",
+        description="scopes to request, separated by commas; empty: `profile`, `email`, and `groups` if it is offered",
+    )
     oidc_groups_claim: str = Field(default="groups", description="claim of the provider that lists a user's groups")
+    oidc_viewers: str = Field(
+        default="", description="groups whose members may look; empty: everybody whom the provider signs in"
+    )
     oidc_operators: str = Field(
-        default="", description="groups whose members may upgrade clusters, separated by commas; others may only look"
+        default="", description="groups whose members may upgrade clusters, separated by commas"
     )
     oidc_administrators: str = Field(default="", description="groups whose members are administrators")
     port: int = Field(default=8450, ge=0, le=65535, description="port that `serve` listens on, 0 for any free one")

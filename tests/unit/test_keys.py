@@ -8,14 +8,20 @@ import sqlite3
 import stat
 import time
 from dataclasses import replace
+from itertools import product
 from pathlib import Path
 
 import pytest
+from sqlalchemy import select, update
+from sqlalchemy.exc import IntegrityError
 
-from shardlift.errors import BusyError, NotFoundError, UsageError
+from shardlift.errors import BusyError, NotFoundError, ShardliftError, UsageError
 from shardlift.service.keys import _Cache
 from shardlift.store.encryption import Encryption, EncryptionError, key_id_of
+from shardlift.store.keys import token_digest
+from shardlift.store.tables import access_key
 from tests.api_client import ApiClient, clusters, open_api
+from tests.page_client import with_token
 
 pytestmark = pytest.mark.databases
 
@@ -35,6 +41,43 @@ async def test_a_project_has_several_keys_and_none_is_shown_again(fast_home: Pat
         assert [key["ak"] for key in listed.json()["keys"]] == [first.ak, second.ak]
         for secret in (first.sk, first.token, second.sk, second.token):
             assert secret not in str(rows) + listed.text
+
+
+@pytest.mark.sqlite
+def test_a_command_makes_a_key_that_may_only_look(shardlift, fast_home: Path) -> None:
+    assert shardlift("project", "create", "one")[0] == 0
+    (fast_home / "credentials.toml").unlink()
+    made = shardlift("key", "create", "--viewer", "--json")[1]
+    assert not (fast_home / "credentials.toml").exists(), "it does not become the key of the home"
+    assert [one["ak"] for one in shardlift("key", "list", "--json")[1]["keys"] if one["viewer"]] == [made["ak"]]
+    assert " viewer " in shardlift("key", "list")[1]
+
+
+async def test_a_viewer_stays_one_and_an_older_process_knows_none_of_its_secrets(fast_home: Path) -> None:
+    """An older process compares a token's digest with the stored ones, and takes a stored secret for the SK."""
+    async with open_api(fast_home) as api:
+        keys, database = api.service.keys, api.service.store.database
+        project_id = (await api.service.create_project("one")).project_id
+        with pytest.raises(UsageError, match="may only look"):
+            await keys.create(project_id, administrator=True, viewer=True)
+        first = await keys.create(project_id, viewer=True)
+        second = await keys.rotate(first.ak)
+        await keys.rotate_master()
+        for who, token in product((first, second), (False, True)):
+            assert await status(api, who, token=token) == 200
+            assert (await api.call(who, "POST", "/api/v1/tasks/any/pause", token=token)).status_code == 403
+            assert (await (await with_token(api, who.token)).who()).endswith(", viewer")
+
+        async with database.read() as connection:
+            row = (await connection.execute(select(access_key).where(access_key.c.ak == first.ak))).one()
+        encryption = Encryption(api.service.settings.master_key_path)
+        known = {encryption.open(one, f"access_key/{row.ak}") for one in (row.secret, row.previous_secret)}
+        known |= {row.token_sha256, row.previous_token_sha256}
+        assert not known & {one for who in (first, second) for one in (who.sk, token_digest(who.token))}
+        rotated_by_it = update(access_key).where(access_key.c.ak == row.ak).values(token_sha256=token_digest("new"))
+        with pytest.raises((IntegrityError, ShardliftError), match="ck_access_key_viewer"):
+            async with database.write() as connection:
+                await connection.execute(rotated_by_it)
 
 
 @pytest.mark.sqlite

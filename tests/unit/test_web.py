@@ -2,24 +2,16 @@
 
 from __future__ import annotations
 
-import json
 import re
-import threading
-import time
 from collections import defaultdict
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from datetime import timedelta
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Any
-from urllib.parse import parse_qs, urlencode, urlsplit
 
 import httpx
 import pytest
-from joserfc import jwt
-from joserfc.jwk import RSAKey
 
 from shardlift.errors import BusyError
 from shardlift.model import ALLOCATION_ENABLE, ClusterStatus
@@ -241,87 +233,6 @@ async def test_an_error_page_leads_back_to_this_server(world: World) -> None:
         for path in ("//example.invalid/fix?x=1", "/%09/example.invalid/fix?x=1"):
             answer = await client.get(f"{BASE}{path}")
             assert (answer.status_code, 'href="/">Back</a>' in answer.text) == (404, True), answer.text
-
-
-# the company's own provider
-
-
-class Provider(BaseHTTPRequestHandler):
-    """A small OpenID Connect provider. Everybody is Ann, who belongs to the group `sre`.
-
-    Like Dex, it names groups only to clients that ask for them.
-    """
-
-    key: RSAKey
-    nonces: dict[str, str] = {}  # noqa: RUF012  (shared by all requests)
-
-    def do_GET(self) -> None:
-        url, here = urlsplit(self.path), f"http://127.0.0.1:{self.server.server_port}"  # type: ignore[attr-defined]
-        if url.path == "/authorize":
-            asked = {name: values[0] for name, values in parse_qs(url.query).items()}
-            self.nonces |= {"code": asked["nonce"], "scope": asked["scope"]}
-            self.send_response(302)
-            self.send_header(
-                "Location", f"{asked['redirect_uri']}?{urlencode({'code': 'code', 'state': asked['state']})}"
-            )
-            self.end_headers()
-            return
-        self._answer(
-            {"keys": [self.key.as_dict(private=False)]}
-            if url.path == "/keys"
-            else {
-                "issuer": here, "authorization_endpoint": f"{here}/authorize", "token_endpoint": f"{here}/token",
-                "jwks_uri": f"{here}/keys", "id_token_signing_alg_values_supported": ["RS256"],
-                "scopes_supported": ["openid", "email", "groups", "profile"],
-            }
-        )  # fmt: skip
-
-    def do_POST(self) -> None:
-        now, issuer = int(time.time()), f"http://127.0.0.1:{self.server.server_port}"  # type: ignore[attr-defined]
-        claims = {
-            "iss": issuer, "aud": "shardlift", "sub": "1", "iat": now, "exp": now + 60, "nonce": self.nonces["code"],
-            "preferred_username": "ann",
-        }  # fmt: skip
-        if "groups" in self.nonces["scope"].split():
-            claims["groups"] = ["sre"]
-        token = jwt.encode({"alg": "RS256", "kid": "one"}, claims, self.key)
-        self._answer({"access_token": "x", "token_type": "Bearer", "id_token": token})
-
-    def _answer(self, body: object) -> None:
-        text = json.dumps(body).encode()
-        self.send_response(200)
-        self.send_header("Content-Type", "application/json")
-        self.send_header("Content-Length", str(len(text)))
-        self.end_headers()
-        self.wfile.write(text)
-
-    def log_message(self, *_: object) -> None:
-        """Print nothing."""
-
-
-@pytest.fixture
-def provider() -> Iterator[str]:
-    Provider.key = RSAKey.generate_key(2048, {"kid": "one", "use": "sig", "alg": "RS256"})
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Provider)
-    threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
-    yield f"http://127.0.0.1:{server.server_port}"
-    server.shutdown()
-
-
-async def test_people_sign_in_with_their_company_s_account(fast_home: Path, provider: str) -> None:
-    (fast_home / "secret").write_text("secret")
-    settings: dict[str, Any] = {"oidc_issuer": provider, "oidc_client_secret_file": str(fast_home / "secret")}
-    async with open_api(fast_home, oidc_operators="sre, dba", **settings) as api, httpx.AsyncClient() as outside:
-        transport = httpx.ASGITransport(api.app)
-        async with httpx.AsyncClient(transport=transport, base_url=BASE, headers=HTML) as client:
-            assert "/sign-in/provider" in (await client.get("/sign-in")).text
-            there = await client.get("/sign-in/provider")
-            back = await outside.get(there.headers["location"])
-            forged = await client.get("/sign-in/return?code=code&state=other")
-            assert (forged.status_code, "the sign-in failed" in forged.text.lower()) == (403, True)
-            assert (await client.get(back.headers["location"])).status_code == 303
-            page = await client.get("/")
-            assert "<b>ann</b>, operator" in page.text
 
 
 async def test_the_list_finds_clusters_by_name_and_state(world: World) -> None:

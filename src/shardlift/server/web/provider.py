@@ -8,10 +8,11 @@ import json
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+import structlog
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
-from shardlift.errors import UsageError
+from shardlift.errors import ShardliftError, UsageError
 from shardlift.reading import content_of, secret_of
 from shardlift.server.web.visitors import ForbiddenError, service_of, set_cookie
 from shardlift.service.sessions import Person, Role
@@ -24,14 +25,14 @@ if TYPE_CHECKING:
 _COOKIE, _PATH, _VALID_S = "shardlift-provider", "/sign-in", 600
 _SCOPES = "openid profile email"
 
+_log = structlog.get_logger(__name__)
+
 
 async def begin(request: Request) -> Response:
     """Send the browser to the provider. Until it is back, a cookie has what proves that the answer is for it."""
     request.scope["session"] = session = dict[str, Any]()
-    provider = _provider(request)
-    offered = (await provider.load_server_metadata()).get("scopes_supported") or ()
-    # Some providers name a person's groups only if the client asks for them. Others refuse a scope that they lack.
-    scope = f"{_SCOPES} groups" if "groups" in offered else _SCOPES
+    provider = await _provider(request)
+    scope = _scope(service_of(request).settings, await provider.load_server_metadata())
     there: Response = await provider.authorize_redirect(request, request.url_for("return_from_provider"), scope=scope)
     text = base64.urlsafe_b64encode(json.dumps(session).encode()).decode()
     secure = request.url.scheme == "https"
@@ -39,38 +40,71 @@ async def begin(request: Request) -> Response:
     return there
 
 
+def _scope(settings: Settings, metadata: Mapping[str, Any]) -> str:
+    """Return what to ask for. Some providers name groups only then. Others refuse a scope that this client lacks."""
+    usual = [*_SCOPES.split(), *(["groups"] if "groups" in (metadata.get("scopes_supported") or ()) else [])]
+    return " ".join(dict.fromkeys(["openid", *(settings.oidc_scopes.replace(",", " ").split() or usual)]))
+
+
 async def finish(request: Request) -> Response:
     """Begin a session for the person whom the provider names."""
     from authlib.integrations.base_client import OAuthError  # noqa: PLC0415  (as in `_provider`)
     from joserfc.errors import JoseError  # noqa: PLC0415  (as in `_provider`)
 
+    service, provider = service_of(request), await _provider(request)
     try:
         request.scope["session"] = json.loads(base64.urlsafe_b64decode(request.cookies.get(_COOKIE, "")))
-        claims = (await _provider(request).authorize_access_token(request))["userinfo"]
-    except (OAuthError, JoseError, ValueError, KeyError, TypeError, RecursionError) as error:
-        raise ForbiddenError(f"the sign-in failed: {error}", remedy="start again at /sign-in") from None
-    service = service_of(request)
-    person = _person(claims, service.settings)
+        tokens = await provider.authorize_access_token(request)
+        claims = tokens["userinfo"]  # those of the ID token
+    except (OAuthError, JoseError, ValueError, KeyError, TypeError) as error:
+        remedy = "start again at /sign-in"
+        if request.query_params.get("error") == "invalid_scope":
+            remedy = (
+                "set SHARDLIFT_OIDC_SCOPES to the scopes that the provider gives this client, such as profile,email"
+            )
+        raise ForbiddenError(f"the sign-in failed: {error}", remedy=remedy) from None
+    if service.settings.oidc_groups_claim not in claims:
+        claims = {**await _userinfo(provider, tokens), **claims}
     answer = RedirectResponse("/", 303)
-    set_cookie(request, answer, await service.sessions.begin(person))
+    set_cookie(request, answer, await service.sessions.begin(_person(claims, service.settings)))
     answer.delete_cookie(_COOKIE, path=_PATH)
     return answer
 
 
+async def _userinfo(provider: StarletteOAuth2App, tokens: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the claims that a provider may leave out of the ID token (OpenID Connect Core 5.4), or none."""
+    if not (await provider.load_server_metadata()).get("userinfo_endpoint"):
+        return {}
+    try:
+        claims: Mapping[str, Any] = await provider.userinfo(token=tokens)
+    except Exception as error:  # noqa: BLE001  (Authlib chooses its HTTP client, and so the errors)
+        _log.warning("userinfo_not_read", error=str(error), effect="the person has no groups")
+        return {}
+    if claims.get("sub") != tokens["userinfo"]["sub"]:  # Core 5.3.2 forbids to use them
+        _log.warning("userinfo_not_read", error="it names another person", effect="the person has no groups")
+        return {}
+    return claims
+
+
 def _person(claims: Mapping[str, Any], settings: Settings) -> Person:
-    """Return the person with the role of their groups. Without one of the groups, they may only look."""
+    """Return the person with the role of their groups. Raises ForbiddenError if they may not even look."""
     name = str(claims.get("preferred_username") or claims.get("email") or claims["sub"])
-    named = claims.get(settings.oidc_groups_claim) or ()
-    groups = {named} if isinstance(named, str) else set(named)
-    role = Role.VIEWER
+    named = claims.get(settings.oidc_groups_claim) or []
+    groups = {str(one) for one in named} if isinstance(named, list) else {str(named)}
+    viewers, role = settings.names_in("oidc_viewers"), Role.VIEWER
     if groups & settings.names_in("oidc_administrators"):
         role = Role.ADMINISTRATOR
     elif groups & settings.names_in("oidc_operators"):
         role = Role.OPERATOR
+    elif viewers and not groups & viewers:
+        raise ForbiddenError(
+            f"{name} is in no group that may look here, by the provider's claim {settings.oidc_groups_claim!r}",
+            remedy="ask an administrator for one of the groups in SHARDLIFT_OIDC_VIEWERS",
+        )
     return Person(name, role, None, account=hashlib.sha256(str(claims["sub"]).encode()).hexdigest())
 
 
-def _provider(request: Request) -> StarletteOAuth2App:
+async def _provider(request: Request) -> StarletteOAuth2App:
     """Return the client of the provider, which reads its addresses and keys once. Raises UsageError without one."""
     from authlib.integrations.starlette_client import OAuth  # noqa: PLC0415  (slow to import, and few servers need it)
 
@@ -92,4 +126,11 @@ def _provider(request: Request) -> StarletteOAuth2App:
                 "verify": client_context(settings),
             },
         )
+    try:
+        await known.provider.load_server_metadata()
+    except Exception as error:  # noqa: BLE001  (as in `_userinfo`)
+        raise ShardliftError(
+            f"the provider {settings.oidc_issuer} does not say how to sign in: {error}",
+            remedy="check SHARDLIFT_OIDC_ISSUER, and that this server reaches it; a token still signs you in",
+        ) from None
     return known.provider
