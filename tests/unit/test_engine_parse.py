@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.engine import calls, parse, snapshots
+from shardlift.engine import calls, explain, parse, snapshots
 from shardlift.engine.calls import Call
 from shardlift.engine.transport import error_reason
 from shardlift.model import CopyState, EngineKind, Health, ShardCopy, Version, VotingSeen
@@ -282,24 +282,29 @@ def test_counters_that_only_grow() -> None:
 
 @pytest.mark.parametrize("cluster", CLUSTERS)
 def test_explanations(cluster: str) -> None:
-    stuck = parse.explanation(COPY, read(cluster, "explain_stuck"))
+    stuck = explain.explanation(COPY, read(cluster, "explain_stuck"))
     assert stuck.can_move == "no"
     assert [(word.decider, word.verdict, word.node) for word in stuck.decisions] == [
         ("filter", "NO", "n1"),
         ("filter", "NO", "n2"),
     ]
     assert "exclude" in stuck.decisions[0].explanation
-    unassigned = parse.explanation(COPY, read(cluster, "explain_unassigned"))
+    assert [explain.setting_behind(word) for word in stuck.decisions] == [
+        "cluster.routing.allocation.exclude._name",
+        "index.routing.allocation.require.zone",
+    ]
+    unassigned = explain.explanation(COPY, read(cluster, "explain_unassigned"))
+    assert {explain.setting_behind(word) for word in unassigned.decisions} == {""}
     assert unassigned.can_move == "no"
     assert {(word.decider, word.node) for word in unassigned.decisions} == {("same_shard", "n1"), ("same_shard", "n2")}
-    remains = parse.explanation(COPY, read(cluster, "explain_remain"))
+    remains = explain.explanation(COPY, read(cluster, "explain_remain"))
     assert "same_shard" in {word.decider for word in remains.decisions}
 
 
 def test_the_explanation_of_a_moving_copy_says_that_it_moves() -> None:
-    moving = parse.explanation(COPY, {"current_state": "relocating", "explanation": "wait until it is done"})
+    moving = explain.explanation(COPY, {"current_state": "relocating", "explanation": "wait until it is done"})
     assert (moving.can_move, moving.decisions[0].explanation) == ("yes", "wait until it is done")
-    assert parse.explanation(COPY, {"current_state": "initializing"}).can_move == "throttled"
+    assert explain.explanation(COPY, {"current_state": "initializing"}).can_move == "throttled"
 
 
 @pytest.mark.parametrize("cluster", CLUSTERS)

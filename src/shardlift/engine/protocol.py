@@ -106,6 +106,9 @@ class Engine(Protocol):
     async def nodes_with_load(self) -> tuple[NodeSeen, ...]:
         """Return the same with disk and load. Each node must answer this, in three calls, so do not poll it often."""
 
+    async def places(self) -> Mapping[str, tuple[str, int, Mapping[str, str]]]:
+        """Return the HTTP address (host and port), the process id and the folders of each node, by its name."""
+
     async def elected(self) -> str | None:
         """Return the name of the elected master, or None while there is none."""
 

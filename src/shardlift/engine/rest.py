@@ -12,7 +12,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any, Self, TypeVar
 
-from shardlift.engine import calls, parse
+from shardlift.engine import calls, explain, parse
 from shardlift.engine.access import cluster_name, tls_context
 from shardlift.engine.calls import Call
 from shardlift.engine.indices import RestIndices
@@ -136,7 +136,6 @@ class RestEngine(RestSnapshots, Engine):
         return (await self._members())[0]
 
     async def places(self) -> Mapping[str, tuple[str, int, Mapping[str, str]]]:
-        """Return the HTTP address (host and port), the process id and the folders of each node, by its name."""
         return await self._ask(calls.PLACES, parse.places)
 
     async def nodes_with_load(self) -> tuple[NodeSeen, ...]:
@@ -236,16 +235,16 @@ class RestEngine(RestSnapshots, Engine):
 
     async def explain(self, copy: ShardCopy) -> Explanation:
         node = copy.node if copy.state is not CopyState.UNASSIGNED else None
-        return await self._ask(calls.explain(copy, node), lambda body: parse.explanation(copy, body))
+        return await self._ask(calls.explain(copy, node), lambda body: explain.explanation(copy, body))
 
     async def retry_failed(self) -> None:
         await self._transport.ask(calls.RETRY_FAILED)
 
     async def try_moves(self, moves: tuple[Move, ...]) -> tuple[MoveVerdict, ...]:
-        return await self._ask(calls.moves(moves, dry_run=True), lambda body: parse.move_verdicts(moves, body))
+        return await self._ask(calls.moves(moves, dry_run=True), lambda body: explain.move_verdicts(moves, body))
 
     async def move(self, moves: tuple[Move, ...]) -> tuple[MoveVerdict, ...]:
-        return await self._ask(calls.moves(moves, dry_run=False), lambda body: parse.move_verdicts(moves, body))
+        return await self._ask(calls.moves(moves, dry_run=False), lambda body: explain.move_verdicts(moves, body))
 
     async def flush(self) -> None:
         synced = _before(await self._oldest_elasticsearch(), _PLAIN_FLUSH)

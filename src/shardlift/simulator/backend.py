@@ -26,8 +26,8 @@ class SimBackend(Backend):
         self._driver = SimDriver(world, self._interceptor)
 
     def engine(self, cluster: Cluster) -> Engine:
-        del cluster
-        return SimEngine(self.world, self._interceptor)
+        adopted = {node.name: node.address for node in cluster.nodes if node.rest_url is not None}
+        return SimEngine(self.world, self._interceptor, addresses=adopted)
 
     def driver(self, name: str) -> Owner:
         del name

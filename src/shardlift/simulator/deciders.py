@@ -8,7 +8,7 @@ that a mistake there is found here.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from fnmatch import fnmatchcase
 
 from shardlift.model import CopyState, Decision, EngineKind, Version
@@ -110,12 +110,14 @@ def _unfit(cluster: ClusterState, scope: str, filters: Filters, node: SimNode) -
         keys = [key for key in wanted if not key.endswith("_tier_preference")]
         hits = [key for key in keys if _hit(cluster, node, key, wanted[key])]
         if kind == "exclude" and hits:
-            yield "filter", "NO", f"node matches {scope} setting [{hits[0]}] filters [{wanted[hits[0]]}]"
-        if kind == "include" and keys and not hits:
-            yield "filter", "NO", f"node does not match {scope} setting [include] filters"
-        if kind == "require" and len(hits) < len(keys):
-            missed = next(key for key in keys if key not in hits)
-            yield "filter", "NO", f"node does not match {scope} setting [{missed}] filters [{wanted[missed]}]"
+            yield "filter", "NO", f"node matches {_filters(scope, kind, wanted)}"
+        if (kind == "include" and keys and not hits) or (kind == "require" and len(hits) < len(keys)):
+            yield "filter", "NO", f"node does not match {_filters(scope, kind, wanted)}"
+
+
+def _filters(scope: str, kind: str, wanted: Mapping[str, str]) -> str:
+    terms = ",".join(f'{key.split(".", 1)[1]}:"{value.replace(",", " OR ")}"' for key, value in wanted.items())
+    return f"{scope} setting [{scope}.routing.allocation.{kind}] filters [{terms}]"
 
 
 def _hit(cluster: ClusterState, node: SimNode, key: str, value: str) -> bool:
@@ -169,10 +171,12 @@ def _shards_limit(cluster: ClusterState, index: SimIndex, copy: Copy, node: SimN
     if limit > 0:
         count = sum(one.index == copy.index and one is not copy for one in cluster.placed_on(node.name))
         if count >= limit:
-            yield "shards_limit", "NO", f"too many shards [{count}] of index [{copy.index}], limit: [{limit}]"
+            setting = f"index setting [index.routing.allocation.total_shards_per_node={limit}]"
+            yield "shards_limit", "NO", f"too many shards [{count}] of index [{copy.index}], {setting}"
     whole = int(cluster.setting("cluster.routing.allocation.total_shards_per_node") or "-1")
     if 0 < whole <= len(cluster.placed_on(node.name)):
-        yield "shards_limit", "NO", f"too many shards on the node, cluster limit: [{whole}]"
+        setting = f"cluster setting [cluster.routing.allocation.total_shards_per_node={whole}]"
+        yield "shards_limit", "NO", f"too many shards on the node, {setting}"
 
 
 def _disk_threshold(cluster: ClusterState, index: SimIndex, copy: Copy, node: SimNode) -> Iterator[Objection]:

@@ -50,9 +50,19 @@ _WATERMARKS = {"low": "85%", "high": "90%", "flood_stage": "95%"}
 
 
 class SimEngine(Engine):
-    """Answers from the state of the world. Each call passes `interceptor`, and takes `call_s` after its work."""
+    """Answers from the state of the world. Each call passes `interceptor`, and takes `call_s` after its work.
 
-    def __init__(self, world: World, interceptor: Interceptor | None = None, call_s: float = _CALL_S) -> None:
+    `addresses`: where the caller expects nodes. One that has another address now does not answer there.
+    """
+
+    def __init__(
+        self,
+        world: World,
+        interceptor: Interceptor | None = None,
+        call_s: float = _CALL_S,
+        addresses: Mapping[str, str] | None = None,
+    ) -> None:
+        self._addresses = addresses or {}
         self._world = world
         self._interceptor = interceptor or NoInterceptor()
         self._call_s = call_s
@@ -87,6 +97,10 @@ class SimEngine(Engine):
         async with self._call("nodes_with_load") as world:
             return _members(world)
 
+    async def places(self) -> Mapping[str, tuple[str, int, Mapping[str, str]]]:
+        async with self._call("places") as world:
+            return {node.name: (f"{node.address}:9200", node.pid or 0, {}) for node in world.nodes.values() if node.up}
+
     async def elected(self) -> str | None:
         async with self._call("elected", master=False) as world:
             return world.elected
@@ -97,6 +111,7 @@ class SimEngine(Engine):
             self._world.advance()
             known = self._world.nodes[node]
             answer = known.serving and known.pid is not None and not known.hung
+            answer = answer and self._addresses.get(node, known.address) == known.address
             await self._done("answers", node, effect=False)
         except EngineError:
             return False  # the protocol has no errors here
