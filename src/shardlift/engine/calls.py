@@ -412,21 +412,23 @@ def recoveries(*, hidden_and_closed: bool) -> Call:
     return Call("GET", "/_recovery", params)
 
 
-RETRY_FAILED = Call(
-    "POST",
-    "/_cluster/reroute",
-    {"retry_failed": "true", "metric": "none", "filter_path": "acknowledged"},
-    master=True,
-)
+def _without_state(*, metric: bool) -> dict[str, str]:
+    """`metric`: ask for a reroute's answer without the cluster state. Elasticsearch 9 has none, and logs the wish."""
+    return {"metric": "none"} if metric else {}
 
 
-def moves(moves: tuple[Move, ...], *, dry_run: bool) -> Call:
+def retry_failed(*, metric: bool) -> Call:
+    params = {"retry_failed": "true", **_without_state(metric=metric), "filter_path": "acknowledged"}
+    return Call("POST", "/_cluster/reroute", params, master=True)
+
+
+def moves(moves: tuple[Move, ...], *, dry_run: bool, metric: bool) -> Call:
     """With `explain`, the engine answers 200 even if it refuses some moves, and starts the others."""
     commands = [
         {"move": {"index": one.index, "shard": one.shard, "from_node": one.source, "to_node": one.target}}
         for one in moves
     ]
-    params = {"explain": "true", "metric": "none", "filter_path": "explanations"}
+    params = {"explain": "true", **_without_state(metric=metric), "filter_path": "explanations"}
     if dry_run:
         params["dry_run"] = "true"
     return Call("POST", "/_cluster/reroute", params, body={"commands": commands}, master=True)

@@ -54,6 +54,7 @@ _FIRST_VOTING = Version(7, 0, 0)
 _FIRST_VOTING_BY_NAME = Version(7, 8, 0)
 _PLAIN_FLUSH = Version(7, 6, 0)  # since then, a plain flush does the work of a synced one
 _FIRST_DANGLING = Version(7, 9, 0)
+_REROUTE_WITHOUT_STATE = Version(9, 0, 0)
 _FIRST_UPGRADE_MODE = {"ml": Version(6, 7, 0), "transform": Version(8, 18, 0)}
 # Answers that grow with the cluster. A thread reads them, or all other clusters would wait.
 _LARGE = (calls.ROUTING, calls.STATS_WITH_SIZES)
@@ -71,6 +72,7 @@ class RestEngine(RestSnapshots, Engine):
         self._transport = transport
         self.indices: RestIndices = RestIndices(transport)
         self.refused: list[str] = []
+        self._with_state: bool | None = None
         self._closed_have_shards = False  # once true, it stays so, because nodes are only upgraded
 
     async def __aenter__(self) -> Self:
@@ -238,13 +240,24 @@ class RestEngine(RestSnapshots, Engine):
         return await self._ask(calls.explain(copy, node), lambda body: explain.explanation(copy, body))
 
     async def retry_failed(self) -> None:
-        await self._transport.ask(calls.RETRY_FAILED)
+        await self._transport.ask(calls.retry_failed(metric=await self._reroute_has_state()))
 
     async def try_moves(self, moves: tuple[Move, ...]) -> tuple[MoveVerdict, ...]:
-        return await self._ask(calls.moves(moves, dry_run=True), lambda body: explain.move_verdicts(moves, body))
+        return await self._reroute(moves, dry_run=True)
 
     async def move(self, moves: tuple[Move, ...]) -> tuple[MoveVerdict, ...]:
-        return await self._ask(calls.moves(moves, dry_run=False), lambda body: explain.move_verdicts(moves, body))
+        return await self._reroute(moves, dry_run=False)
+
+    async def _reroute(self, moves: tuple[Move, ...], *, dry_run: bool) -> tuple[MoveVerdict, ...]:
+        call = calls.moves(moves, dry_run=dry_run, metric=await self._reroute_has_state())
+        return await self._ask(call, lambda body: explain.move_verdicts(moves, body))
+
+    async def _reroute_has_state(self) -> bool:
+        """Return whether some node would add the cluster state. Asks once: a wrong guess only costs a line in a log."""
+        if self._with_state is None:
+            oldest = await self._oldest_elasticsearch()
+            self._with_state = oldest is None or oldest < _REROUTE_WITHOUT_STATE
+        return self._with_state
 
     async def flush(self) -> None:
         synced = _before(await self._oldest_elasticsearch(), _PLAIN_FLUSH)
