@@ -67,11 +67,18 @@ async def test_shardlift_evacuates_a_node_before_it_replaces_it(lab: Lab) -> Non
 async def test_without_migration_the_new_node_recovers_from_other_copies(lab: Lab) -> None:
     """It may take its time, as long as copies arrive."""
     node = lab.cluster.nodes[1]
-    task = await lab.service.move(ReplaceRequest(lab.cluster.id, node.name, migrate_data=False))
+    request = ReplaceRequest(lab.cluster.id, node.name, migrate_data=False)
+    report = await lab.service.check_move(request)
+    assert [(one.rule, one.subject) for one in report.findings] == [("dead_node_is_down", node.name)]
+    assert report.forecast is not None
+    (foreseen,) = report.forecast.nodes
+    assert (foreseen.waiting, foreseen.rebuilt > 0) == (0, True), "no copy stays on its disk"
+    task = await lab.service.move(request)
     assert (task.plan.nodes[0].drained, task.plan.nodes[0].fresh_data) == (False, True)
     await lab.drive()
     done = await assert_moved(lab, task)
     assert lab.world.copies_on(node.name)
+    assert "It returns empty" in done.steps_of(task.total[0])[SubStep.DATA_MIGRATION].desc
     row = done.steps_of(task.total[0])[SubStep.CLUSTER_REJOIN]
     assert (row.end - row.begin).total_seconds() > 90  # type: ignore[operator]
 
@@ -92,6 +99,7 @@ async def test_shardlift_replaces_a_dead_node(lab: Lab) -> None:
     for migrate_data in (False, True):
         report = await lab.service.check_move(ReplaceRequest(lab.cluster.id, node.id, migrate_data=migrate_data))
         assert report.plan is not None, report.blocking
+        assert "dead_node_is_down" not in {one.rule for one in report.findings}
         assert (report.plan.nodes[0].repair, report.plan.nodes[0].drained) == (True, False), "no copy can leave it"
     task = await lab.service.move(ReplaceRequest(lab.cluster.id, node.id))
     await lab.drive()

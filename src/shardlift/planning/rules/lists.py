@@ -64,6 +64,7 @@ PLAN_RULES: tuple[Rule, ...] = (
     placement.shard_limit_room,
     disks.disk_room,
     disks.empty_disk_room,
+    disks.dead_node_is_down,
     disks.disk_watermarks,
     leftovers.no_archived_settings,
     leftovers.cluster_writable,
