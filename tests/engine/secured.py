@@ -90,7 +90,7 @@ def unpack(reference: str, folder: Path) -> Path:
         shutil.copytree(JAVA_HOME, engine / "jdk", symlinks=True)  # other users cannot read ours
     else:  # ours is too small
         (engine / "jdk").symlink_to(needs.java(reference).home)
-    if image.engine is EngineKind.ELASTICSEARCH:
+    if image.engine is EngineKind.ELASTICSEARCH and image.version.major > 7:  # the plugin does not compile for 7
         add_analysis(engine, engine / "jdk")
     return engine
 
