@@ -147,6 +147,8 @@ WARNS: dict[str, RuleInput] = {
         operated=True, readiness=Readiness(hosts=(HostSeen(NAMES[0], {}, java=21, own_java=False),))
     ),
     "others_in_order": rule_input(readiness=Readiness(), indices=(index(), index(".kibana_1"))),
+    "wazuh_supported": rule_input(nodes=tuple(member(name, home="/usr/share/wazuh-indexer") for name in NAMES)),
+    "graylog_supported": rule_input(indices=(index(), index("graylog_0"))),
 }
 
 # rule -> a rule input, and batches by positions of nodes, for which exactly that rule has a finding

@@ -16,6 +16,7 @@ from shardlift.planning.rules import (
     next_start,
     order,
     placement,
+    products,
     readiness,
     removed_settings,
     zones,
@@ -34,6 +35,8 @@ _READINESS: tuple[Rule, ...] = (
     readiness.own_java_fits,
     readiness.jvm_options_fit,
     readiness.others_in_order,
+    products.wazuh_supported,
+    products.graylog_supported,
 )
 
 # Asked of the whole cluster before a task exists.

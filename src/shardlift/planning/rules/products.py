@@ -1,0 +1,88 @@
+"""Rules about products that keep their data in the cluster, and whose makers decide which release it may run."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from shardlift.model import EngineKind, Finding, Image, Version
+from shardlift.planning.rules.rule_input import RuleInput, warns
+from shardlift.readable import some
+from shardlift.releases.packages import DATA_NODE, WAZUH, Product, product_at
+
+_OPENSEARCH_3 = Version(3, 0, 0)
+_WAZUH_INDEX = "wazuh-alerts-"
+_WAZUH_VERSIONS = "https://documentation.wazuh.com/current/upgrade-guide/index.html"
+# Operators may rename the first template and its indices, but hardly those of events.
+_GRAYLOG_TEMPLATE = "_template/graylog-internal"
+_GRAYLOG_INDEX = re.compile(r"(graylog|gl-events|gl-system-events)_\d+")
+_GRAYLOG_VERSIONS = "https://go2docs.graylog.org/current/downloading_and_installing_graylog/compatibility_matrix.htm"
+_GRAYLOG_ELASTICSEARCH = Version(7, 10, 2)
+
+
+def wazuh_supported(rule_input: RuleInput) -> Iterator[Finding]:
+    """Warns if the nodes are Wazuh indexers, or if Wazuh writes to the cluster and the major version changes.
+
+    Each release of the indexer contains one release of OpenSearch, and Wazuh's server, indexer and dashboard must have
+    the same version. There is no upgrade from Wazuh 4 to 5, which contains OpenSearch 3. See `shardlift docs
+    clusters#wazuh-and-graylog`.
+    """
+    seen, target = rule_input.seen, rule_input.image
+    indexers = [node for node in seen.nodes if product_at(node.home) is WAZUH]
+    alerts = [index.name for index in seen.indices if index.name.startswith(_WAZUH_INDEX)]
+    if any(node.version < _OPENSEARCH_3 <= target.version for node in indexers):
+        yield warns(
+            reason=f"Wazuh offers no upgrade to {target.reference}: the package of Wazuh 5 refuses to replace Wazuh 4",
+            evidence=f"{some([node.name for node in indexers])} run from {indexers[0].home}",
+            remedy=f"choose the OpenSearch of a newer Wazuh 4, or install Wazuh 5 as a new cluster: {_WAZUH_VERSIONS}",
+        )
+    elif indexers:
+        yield _only_as_a_whole(rule_input, WAZUH, "server and dashboard")
+    elif alerts and any((one.engine, one.version.major) != (target.engine, target.version.major) for one in seen.nodes):
+        yield warns(
+            reason="Wazuh uses the cluster, and its makers support only their own indexer",
+            evidence=some(alerts),
+            remedy=f"first try Wazuh's server, Filebeat and dashboard with {target.reference}: {_WAZUH_VERSIONS}",
+        )
+
+
+def graylog_supported(rule_input: RuleInput) -> Iterator[Finding]:
+    """Warns if the nodes are Data Nodes of Graylog, or if Graylog uses the cluster and the minor version changes.
+
+    Each release of Graylog supports only the releases in its table, and no Elasticsearch after 7.10.2. Graylog 7.0 and
+    older do not start with OpenSearch 3. The cluster does not show which Graylog you run, so the rule never blocks.
+    """
+    seen, target = rule_input.seen, rule_input.image
+    if any(product_at(node.home) is DATA_NODE for node in seen.nodes):
+        yield _only_as_a_whole(rule_input, DATA_NODE, "servers")
+        return
+    templates = () if seen.readiness is None else seen.readiness.templates
+    signs = [one.path for one in templates if one.path == _GRAYLOG_TEMPLATE]
+    signs += [index.name for index in seen.indices if _GRAYLOG_INDEX.fullmatch(index.name)]
+    line = target.engine, target.version.major, target.version.minor
+    if signs and any((node.engine, node.version.major, node.version.minor) != line for node in seen.nodes):
+        yield warns(
+            reason=f"Graylog uses the cluster, and {_graylog_says(target)}",
+            evidence=some(signs),
+            remedy=f"go only to a release that the table lists for your Graylog: {_GRAYLOG_VERSIONS}",
+        )
+
+
+def _graylog_says(target: Image) -> str:
+    """What a server of Graylog refuses is in its `ElasticsearchVersionValidator`."""
+    if target.engine is EngineKind.ELASTICSEARCH and target.version > _GRAYLOG_ELASTICSEARCH:
+        return f"it supports no Elasticsearch after {_GRAYLOG_ELASTICSEARCH}"
+    if target.engine is EngineKind.OPENSEARCH and target.version >= _OPENSEARCH_3:
+        return "it may not support OpenSearch 3: Graylog 7.0 and older do not start with it"
+    return f"only some of its releases support {target.reference}"
+
+
+def _only_as_a_whole(rule_input: RuleInput, product: Product, others: str) -> Finding:
+    nodes = [node for node in rule_input.seen.nodes if product_at(node.home) is product]
+    return warns(
+        reason=f"the engine is a part of {product.name}, and {product.maker} supports only the release that comes "
+        "with it",
+        evidence=f"{some([node.name for node in nodes])} run from {nodes[0].home}",
+        remedy=f"make sure that your next release of {product.package} contains {rule_input.image.reference}, and "
+        f"give {product.maker}'s {others} the same version: {product.guide}",
+    )

@@ -1,0 +1,55 @@
+"""What the check says of Wazuh and Graylog."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from shardlift.model import EngineKind, Readiness, Severity, TaskKind, TemplateSeen, Version
+from shardlift.planning.rules.lists import check_plan
+from tests.observations import NAMES, NEW, index, member, rule_input
+
+WAZUH = "/usr/share/wazuh-indexer"
+DATA_NODE = "/usr/share/graylog-datanode/dist/opensearch-2.19.4-linux-x64"
+
+
+def said(running: str, target: str, *indices: str, home: str = "", **more: object) -> list[str]:
+    """Return the warnings about products. Elasticsearch begins with version 6."""
+    old, new = (EngineKind.ELASTICSEARCH if int(one[0]) >= 6 else EngineKind.OPENSEARCH for one in (running, target))
+    nodes = tuple(member(name, running, engine=old, home=home) for name in NAMES)
+    image = replace(NEW, engine=new, version=Version.parse(target))
+    asked = rule_input(nodes=nodes, image=image, indices=(index(), *map(index, indices)), **more)
+    found = [one for one in check_plan(asked) if one.rule in {"wazuh_supported", "graylog_supported"}]
+    assert all(one.severity is Severity.WARN for one in found)
+    return [f"{one.reason}; {one.remedy}" for one in found]
+
+
+@pytest.mark.parametrize(
+    ("running", "target", "home", "name", "words"),
+    [
+        ("2.19.4", "2.19.5", WAZUH, "books-2", "next release of wazuh-indexer contains opensearch:2.19.5"),
+        ("2.19.4", "3.4.0", WAZUH, "wazuh-alerts-4.x-2026.01.01", "install Wazuh 5 as a new cluster"),
+        ("3.3.2", "3.4.0", WAZUH, "books-2", "server and dashboard the same version"),
+        ("2.19.4", "3.4.0", "", "wazuh-alerts-4.x-2026.01.01", "support only their own indexer"),
+        ("2.19.4", "2.19.5", DATA_NODE, "graylog_0", "next release of graylog-datanode contains opensearch:2.19.5"),
+        ("2.19.4", "3.4.0", "", "graylog_0", "Graylog 7.0 and older do not start with it"),
+        ("2.15.0", "2.19.4", "", "gl-events_3", "only some of its releases support opensearch:2.19.4"),
+        ("7.10.2", "7.17.29", "", "graylog_12", "no Elasticsearch after 7.10.2"),
+    ],
+)
+def test_the_check_says_what_the_makers_allow(running: str, target: str, home: str, name: str, words: str) -> None:
+    (text,) = said(running, target, name, home=home)
+    assert words in text
+    assert "https://" in text
+
+
+def test_graylog_is_also_known_by_its_template() -> None:
+    ready = Readiness((TemplateSeen("_template/graylog-internal", {"index.analysis.analyzer.x.filter": "lowercase"}),))
+    assert "compatibility_matrix" in said("2.19.4", "3.4.0", readiness=ready)[0]
+
+
+def test_nothing_is_said_of_other_clusters_patches_and_restarts() -> None:
+    assert not said("2.19.4", "3.4.0", "graylog_export", "my-wazuh-alerts-1", home="/usr/share/opensearch")
+    assert not said("2.19.4", "2.19.5", "graylog_0", "wazuh-alerts-4.x-2026.01.01")
+    assert not said("2.19.4", "2.19.4", home=WAZUH, kind=TaskKind.REBOOTING, chosen=frozenset(NAMES))
