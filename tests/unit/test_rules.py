@@ -135,6 +135,7 @@ BLOCKS: dict[str, RuleInput] = {
 WARNS: dict[str, RuleInput] = {
     "members_known": rule_input(nodes=(*seen().nodes, member("stranger-9-1"))),
     "dead_node_is_down": rule_input(IN_PLACE, unsaved=True, chosen=frozenset(NAMES[:1])),
+    "no_open_searches": rule_input(readiness=Readiness(open_searches={NAMES[0]: 3})),
     "dangling_indices": rule_input(dangling=("ghost",)),
     "writes_go_on": rule_input(IN_PLACE, indices=(index(settings={"index.write.wait_for_active_shards": "all"}),)),
     "bootstrap_over": rule_input(

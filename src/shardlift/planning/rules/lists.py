@@ -78,6 +78,7 @@ PLAN_RULES: tuple[Rule, ...] = (
     cluster_state.no_running_snapshot,
     cluster_state.no_running_work,
     backups.indices_backed_up,
+    cluster_state.no_open_searches,
     cluster_state.load_low,
     placement.dangling_indices,
     placement.searchable_snapshots,
