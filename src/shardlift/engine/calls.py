@@ -356,6 +356,12 @@ def reindex_task(task: str) -> Call:
     return Call("GET", f"/_tasks/{quote(task, safe='')}", answers=_MISSING)
 
 
+def reindex_slices(task: str) -> Call:
+    """List the parts of a task that still run."""
+    params = {"parent_task_id": task, "actions": "*data/write/reindex", "detailed": "true", "group_by": "none"}
+    return Call("GET", "/_tasks", {**params, "filter_path": "tasks.status"})
+
+
 def rethrottle(task: str, per_second: int) -> Call:
     path = f"/_reindex/{quote(task, safe='')}/_rethrottle"
     return Call("POST", path, {"requests_per_second": str(per_second)}, answers=_MISSING)

@@ -115,7 +115,10 @@ class RestIndices:
     async def reindex_task(self, task: str) -> ReindexTask:
         if task in self._own:
             return self._own[task].state
-        return parse.reindex_task(await self._transport.ask(calls.reindex_task(task)))
+        found = parse.reindex_task(await self._transport.ask(calls.reindex_task(task)))
+        if not found.running:
+            return found
+        return parse.with_slices(found, await self._transport.ask(calls.reindex_slices(task)))
 
     async def rethrottle(self, task: str, per_second: int) -> None:
         if task in self._own:

@@ -517,10 +517,20 @@ def reindex_task(body: Json) -> ReindexTask:
     if "task" not in body:
         return ReindexTask(0, 0, running=False, failure="the engine has lost the task")
     status = body["task"].get("status", {})
-    copied = sum(status.get(name, 0) for name in ("created", "updated", "version_conflicts"))
     failures = [body["error"]] if "error" in body else body.get("response", {}).get("failures", [])
     failure = next((_failure(one) for one in failures), "")
-    return ReindexTask(copied, status.get("total", 0), running=not body["completed"], failure=failure)
+    return ReindexTask(_copied(status), status.get("total", 0), running=not body["completed"], failure=failure)
+
+
+def with_slices(task: ReindexTask, body: Json) -> ReindexTask:
+    """Return the task with the work of its running slices, from `_tasks`. It only counts those that have ended."""
+    slices = [one["status"] for one in body.get("tasks", ())]
+    copied, total = sum(map(_copied, slices)), sum(one["total"] for one in slices)
+    return replace(task, copied=task.copied + copied, total=task.total + total)
+
+
+def _copied(status: Json) -> int:
+    return sum(status.get(name, 0) for name in ("created", "updated", "version_conflicts"))
 
 
 def _failure(entry: Json) -> str:
