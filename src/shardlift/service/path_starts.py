@@ -19,7 +19,7 @@ async def snapshot_findings(snapshots: Snapshots, cluster: Cluster) -> tuple[Fin
     error = await snapshots.obstacle(cluster)
     if error is None:
         return ()
-    reason, remedy = "the snapshot before the upgrade could not begin", error.remedy or "repair the repository"
+    reason, remedy = "the snapshot before the upgrade cannot begin", error.remedy or "repair the repository"
     return (blocks(cluster.name, reason=reason, evidence=error.message, remedy=remedy, rule="snapshot_possible"),)
 
 

@@ -78,7 +78,7 @@ def dead_node_is_down(rule_input: RuleInput) -> Iterator[Finding]:
                 node.name,
                 reason="the node is in the cluster, and would return with an empty disk",
                 evidence=f"it serves {copies} shard copies, which would be rebuilt from others",
-                remedy="evacuate it first: leave out --no-migrate-data, which the page calls 'The node is dead'",
+                remedy="evacuate it first: leave out --no-migrate-data",
             )
 
 

@@ -17,6 +17,7 @@ from shardlift.server.web.views.words import about, between, count, rich, senten
 from shardlift.service.requests import CheckReport
 
 _REQUEST = re.compile(r"`?((?:PUT|POST|DELETE) [\w%*,./?=&-]+(?: \{.*\})?)`?")
+_NOT_DEAD = "dead_node_is_down"  # a warning that the main card has
 _WAY_BACK = "Way back: a snapshot"
 _NUMBERS = ("no", "one", "two", "three", "four", "five")
 
@@ -42,7 +43,9 @@ def _stops_a_node(warning: Found) -> bool:
 
 def to_know(standing: Standing, findings: Iterable[Finding]) -> list[tuple[str, Found]]:
     """Return what is good to know, each with its first sentence."""
-    return [(_title(standing, one), one) for one in sorted_out(standing.cluster, findings)[2]]
+    return [
+        (_title(standing, one), one) for one in sorted_out(standing.cluster, findings)[2] if one["rule"] != _NOT_DEAD
+    ]
 
 
 def things(number: int) -> str:
@@ -64,9 +67,10 @@ def verdict(standing: Standing, wish: str, findings: Iterable[Finding], facts: S
         return Lead(
             State.YOU, headline, "Otherwise a node does not start. Nothing has started.", (), tuple(facts), todo
         )
-    if alive := next((one for one in warnings if one["rule"] == "dead_node_is_down"), None):
+    if alive := next((one for one in warnings if one["rule"] == _NOT_DEAD), None):
         headline = text("{} can {}, but it is not dead", name, wish)
-        return Lead(State.YOU, headline, "Nothing has started.", (), tuple(facts), (_todo(standing, alive, image),))
+        untick = _todo(standing, {**alive, "remedy": "to evacuate it first, remove the tick that calls it dead"}, image)
+        return Lead(State.YOU, headline, "Nothing has started.", (), tuple(facts), (untick,))
     detail = "Shardlift has found nothing to fix. Nothing has started."
     return Lead(State.OK, text("{} can {} now", name, wish), detail, facts=tuple(facts))
 
