@@ -99,11 +99,12 @@ def open_searches(stats: Json) -> dict[str, int]:
     found = {}
     for node_id, node in stats.get("nodes", {}).items():
         search = node.get("indices", {}).get("search", {})
-        scrolls = search.get("scroll_current", 0)
+        contexts, scrolls = search.get("open_contexts", 0), search.get("scroll_current", 0)
         working = search.get("query_current", 0) + search.get("fetch_current", 0)
-        points = search.get("point_in_time_current", max(0, search.get("open_contexts", 0) - scrolls - working))
-        if scrolls + points:
-            found[node_id] = scrolls + points
+        points = search.get("point_in_time_current", max(0, contexts - scrolls - working))
+        # OpenSearch counts a point in time for ever if its index is deleted.
+        if lasting := min(scrolls + points, contexts):
+            found[node_id] = lasting
     return found
 
 
