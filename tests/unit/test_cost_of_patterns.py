@@ -27,6 +27,7 @@ EXEMPT = {
     "hosts/node_certificates.py": "only the operator's configuration of a node",
     "hosts/ssh_config.py": "only the operator's ssh_config",
     "planning/allocation/filters.py": "fnmatch makes the pattern; a test below tries it",
+    "releases/removed_settings.py": "names from our own list, where each star stands between dots",
     "server/web/views/words.py": "the literal name of a cluster, and one number behind it",
 }
 
@@ -64,7 +65,10 @@ def costly(file: Path) -> list[str]:
 
 
 def test_each_pattern_needs_steps_in_proportion_to_its_text() -> None:
-    """To repair a pattern, limit its repeats, or let it begin only where a run begins: `(?<!\\s)\\s+x`."""
+    """To repair a pattern, limit its repeats, or let it begin only where a run begins: `(?<!\\s)\\s+x`.
+
+    A pattern that the code makes of variables needs a line in EXEMPT.
+    """
     files = [one for one in sorted(SOURCE.rglob("*.py")) if re.search(r"\bre\.", one.read_text("utf-8"))]
     assert SOURCE / "model" / "values" / "times.py" in files
     found = [line for file in files if str(file.relative_to(SOURCE)) not in EXEMPT for line in costly(file)]

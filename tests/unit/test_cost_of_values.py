@@ -11,27 +11,53 @@ import inspect
 import json
 import pkgutil
 import random
-import re
 import sys
+from collections import ChainMap, defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import cycle, islice
 from typing import Any
+from urllib.parse import quote
 
 import pytest
 
 from shardlift.model import values
 from shardlift.model.values import WrongValueError
+from shardlift.model.values.times import zone
 from shardlift.server.docs import openapi_document
 from tests.api_client import BASE, ApiClient
 from tests.api_world import NEW, make_world
 
-PARTS = (" ", "9", "a", ",", "-", "/", "*a", "[", "1s", "9p", "mon,", "mon-", "0 ", "a:", "'", "%20", "{node}", "\n")
+PARTS = (
+    " ",
+    "9",
+    "a",
+    ",",
+    "-",
+    "/",
+    "*a",
+    "[",
+    "1s",
+    "9p",
+    "mon,",
+    "mon-",
+    "0 ",
+    "a:",
+    "a/",
+    "'",
+    "%20",
+    "{node}",
+    "\n",
+)
 BEGINS = ("", "", "1", "a", "https://a/", "opensearch:", "22-4 ", "~")
 ENDS = ("", "", "x", "p", "%", " 22-4")
 CALLS_PER_CHARACTER = 6
 # Values with which a request comes far enough for its other fields to be read.
 USUAL = {"image": NEW, "source": "az-a", "target": "az-c", "node": "books-ess-esn-1-1", "name": "name", "driver": "sim"}
+HEADERS = {
+    "Authorization": "SDK-HMAC-SHA256 Access=a, SignedHeaders=",
+    **dict.fromkeys(("X-Auth-Token", "Cookie", "Accept", "Host", "Origin", "Content-Length"), ""),
+}
 
 
 def texts(seed: str, length: int, count: int) -> Iterator[str]:
@@ -71,7 +97,7 @@ def test_a_parser_reads_or_refuses_long_text_in_few_steps(name: str) -> None:
     needed = [one for one in inspect.signature(parser).parameters.values() if one.default is one.empty]
     others = [[NEW] * 20 if "Sequence" in one.annotation else "a" for one in needed[1:]]
     with suppress(WrongValueError):
-        parser("a", *others)  # some fill a cache
+        zone("nowhere")  # it reads the names of all zones, once in a process
     for text in (*texts(name, 200, 60), *texts(name, 300, 20), *texts(name, 5000, len(PARTS))):
         with counted() as calls, suppress(WrongValueError):
             parser(text, *others)
@@ -94,25 +120,46 @@ def bodies(schema: dict[str, Any], text: str, document: dict[str, Any]) -> Itera
         yield text
 
 
-@pytest.mark.asyncio(loop_scope="session")
-async def test_a_request_reads_or_refuses_long_text_in_few_steps(api: ApiClient, subtests: pytest.Subtests) -> None:
-    """The cluster is busy, so no request begins work. Nobody has the rights of the owner, so none names a host."""
-    world, document, tried = await make_world(api), openapi_document(api.app), set()
-    task = await world.upgrade()
-    ids = {"project_id": world.mine.project_id, "task_id": task.id, "action_id": task.id, "inst_type": "all"}
+def requests(document: dict[str, Any], ids: dict[str, str]) -> Iterator[tuple[str, str, dict[str, str], str, str]]:
+    """Yield method, URL, headers, body and the long text in one of them. `ids`: values of the parameters of paths."""
     for path, methods in document["paths"].items():
-        url = BASE + re.sub(r"{(\w+)}", lambda name: ids.get(name[1], world.cluster.id), path)
-        for method, call in methods.items():
+        # A stream does not end, and the other spellings of a restart share their code.
+        for method, call in () if path.endswith("/events") or "rolling" in path else methods.items():
+            url = BASE + path.format_map(ids)
             schema = call.get("requestBody", {}).get("content", {}).get("application/json", {}).get("schema")
-            for text in texts(path, 20_000, 2) if schema and "rolling" not in path else ():
-                for body in bodies(schema, text, document):
-                    sent = json.dumps(body).encode()
-                    with counted() as calls:
-                        answer = await api.send(method, url, {"X-Auth-Token": world.mine.token}, sent)
-                    shown = sent.replace(json.dumps(text).encode(), b"TEXT").decode()
-                    tried.add(shown)
-                    if answer.status_code >= 500 or calls[0] > 30_000 + CALLS_PER_CHARACTER * len(text):
-                        with subtests.test(f"{method} {path}"):
-                            pytest.fail(f"{answer.status_code} after {calls[0]} calls: {shown}, {text[:20]!r}")
-    assert any('"windows": [TEXT]' in one for one in tried)
-    assert any('"heap_percent": TEXT' in one for one in tried)
+            for text in texts(path, 20_000, 1) if schema else ():
+                yield from ((method, url, {}, json.dumps(body), text) for body in bodies(schema, text, document))
+            for one in call.get("parameters", ()) if method == "get" else ():
+                text = quote(next(texts(path + one["name"], 600, 1)), safe="")  # a URL has at most 2 KiB
+                if one["in"] == "query":
+                    yield method, f"{url}?{one['name']}={text}", {}, "", text
+                elif path.endswith(f"{{{one['name']}}}"):
+                    yield method, BASE + path.format_map(ChainMap({one["name"]: text}, ids)), {}, "", text
+    for name, begin in HEADERS.items():
+        for text in texts(name, 20_000, 2):
+            yield "get", f"{BASE}/", {name: begin + text.replace("\n", "\t")}, "", text
+            yield "get", f"{BASE}/api/v1/clusters", {name: begin + text.replace("\n", "\t")}, "", text
+    for text in ("[" * 20_000, '{"policy":' * 2000, f'{{"policy": {"[" * 900}{"]" * 900}}}', "9" * 20_000):
+        yield "post", f"{BASE}/api/v1/clusters/books/checks", {}, text, text
+
+
+@pytest.mark.asyncio(loop_scope="session")
+async def test_a_request_reads_or_refuses_long_text_in_few_steps(api: ApiClient) -> None:
+    """The cluster is busy, so no request begins work. Nobody has the rights of the owner, so none names a host."""
+    world, tried, costly = await make_world(api), [], []
+    task = await world.upgrade()
+    known = {"project_id": world.mine.project_id, "task_id": task.id, "action_id": task.id, "inst_type": "all"}
+    ids = defaultdict(lambda: world.cluster.id, known)
+    for method, url, headers, body, text in requests(openapi_document(api.app), ids):
+        asked = (method, url, {"X-Auth-Token": world.mine.token, **headers}, body.encode())
+        tried.append(f"{method} {url} {[*headers]} {body}".replace(json.dumps(text), "TEXT").replace(text, "TEXT"))
+        for _ in range(2):  # the first request of a kind loads code
+            with counted() as calls:
+                answer = await api.send(*asked)
+            if answer.status_code < 500 and calls[0] <= 30_000 + CALLS_PER_CHARACTER * len(text):
+                break
+        else:
+            costly.append(f"{answer.status_code} after {calls[0]} calls: {tried[-1]}, where TEXT is {text[:20]!r}...")
+    assert not costly, "\n".join(costly)
+    for part in ('"windows": [TEXT]', '"heap_percent": TEXT', "/images/TEXT", "?limit=TEXT"):
+        assert any(part in one for one in tried), part
