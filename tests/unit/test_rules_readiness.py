@@ -362,3 +362,8 @@ def test_only_a_target_without_the_codec_of_security_analytics_blocks(running: s
     image, nodes = replace(NEW, version=Version.parse(target)), tuple(member(name, running) for name in NAMES)
     found = check_plan(rule_input(nodes=nodes, image=image, indices=(index(".opensearch-sap-correlation-metadata"),)))
     assert [one.severity for one in found if one.rule == "known_faults"] == [Severity.BLOCK] * blocked
+
+
+def test_a_setting_of_the_cluster_that_lives_on_is_shown_with_its_new_name() -> None:
+    (finding,) = check_plan(rule_input(settings=ClusterSettings({"wlm.query_group.mode": "enabled"})))
+    assert finding.evidence == "wlm.query_group.mode=enabled (after the upgrade, set it as wlm.workload_group.mode)"

@@ -167,9 +167,14 @@ def no_archived_settings(rule_input: RuleInput) -> Iterator[Finding]:
         yield warns(
             reason="the target does not know these settings: once a new node is master, the cluster refuses every "
             "change of settings until you remove them",
-            evidence=some([f"{key}={settings.effective(key)}" for key in doomed]),
+            evidence=some([f"{key}={settings.effective(key)}{_later(rule_input, key)}" for key in doomed]),
             remedy=f"before the upgrade, {removal(settings, doomed)}",
         )
+
+
+def _later(rule_input: RuleInput, key: str) -> str:
+    removed = removed_in(key, rule_input.image.engine, rule_input.image.version)
+    return "" if removed is None or removed.new is None else f" (after the upgrade, set it as {removed.renamed(key)})"
 
 
 def archived_removal(settings: ClusterSettings) -> str:
