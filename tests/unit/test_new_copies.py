@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from shardlift.model import CopyState, Health, HealthSeen, Strategy
 from shardlift.planning.new_copies import needs_second_look, without_new_indices
 from shardlift.planning.rules.lists import check_plan
@@ -31,6 +33,22 @@ def test_only_what_stays_is_reported() -> None:
     assert check_plan(replace(calm, seen=without_new_indices(calm.seen, begins))) == ()
     stays = check_plan(replace(calm, seen=without_new_indices(begins, begins)))
     assert "cluster_healthy" in {finding.rule for finding in stays}
+
+
+@pytest.mark.parametrize(("age_s", "replicas", "refused"), [(5, 1, False), (5, 3, True), (3600, 1, True)])
+def test_a_young_index_may_need_longer_than_both_looks(age_s: int, replicas: int, refused: bool) -> None:
+    """A busy cluster takes its time. But three replicas will never fit on three nodes."""
+    calm = rule_input(Strategy.IN_PLACE)
+    starts = copy(NAMES[0], primary=True, index="logs-1", state=CopyState.INITIALIZING)
+    waits = copy(None, primary=False, index="logs-1", unassigned_reason="INDEX_CREATED")
+    created = {"index.creation_date": str(int(calm.seen.at.timestamp() - age_s) * 1000)}
+    slow = replace(
+        calm.seen,
+        health=STARTING,
+        indices=(*calm.seen.indices, index("logs-1", replicas=replicas, settings=created)),
+        shards=(*calm.seen.shards, starts, *[waits] * replicas),
+    )
+    assert bool(check_plan(replace(calm, seen=without_new_indices(slow, slow)))) is refused
 
 
 async def test_a_check_right_after_a_new_index_looks_again(lab: Lab) -> None:

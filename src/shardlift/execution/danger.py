@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 from shardlift.execution.context import StepContext, StepFailedError
-from shardlift.model import NodeSeen
+from shardlift.model import ALLOCATION_ENABLE, NodeSeen
 from shardlift.planning.rules.availability import only_copies
+from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.safety import electorate, last_copies, shard_names
+from shardlift.printed import command, named
+from shardlift.readable import some
 
 
 async def danger(ctx: StepContext) -> StepFailedError | None:
     """Return why the cluster cannot do without the node now, None if it can."""
     members = await ctx.engine.nodes()
     if away := await _away(ctx, members):
-        return StepFailedError(
-            f"{', '.join(away)} went away since the safety check",
-            evidence={"away": away},
-            remedy="bring it back, see its log for the cause, then retry",
-        )
+        return _missing(ctx, away, members)
     if short := await _votes_short(ctx, members):
         return StepFailedError(
             f"those that stay could not elect a master ({short})",
@@ -28,12 +28,43 @@ async def danger(ctx: StepContext) -> StepFailedError | None:
         )
     # An index created since the safety check may have its only copy on the node.
     if alone := shard_names(last_copies(await ctx.engine.shards(), ctx.away)):
+        finding = only_copies(ctx.node.name, alone, (await ctx.engine.observe()).indices)
         return StepFailedError(
-            f"{len(alone)} shards have their only started copy on the node",
-            findings=(only_copies(ctx.node.name, alone),),
-            remedy="retry; if the task moves no copies, first add a replica to these indices and wait for green",
+            f"{len(alone)} shards have their only started copy on the node: {some(alone)}",
+            findings=(finding,),
+            remedy="retry" if ctx.plan.moves_last_copies else f"{finding.remedy}, then retry",
         )
     return None
+
+
+async def stop_question(ctx: StepContext) -> RuleInput:
+    """Look at the cluster, and return what the rules need to say whether the node may stop now."""
+    return replace(
+        ctx.rule_input(await ctx.engine.observe()),
+        node_plan=ctx.plan,
+        mates=ctx.also_away,
+        budget=1 + sum(node.name in ctx.also_away for node in ctx.cluster.nodes),
+        own_tokens=await ctx.undo_log.own_tokens(),
+        holds_replicas=await ctx.undo_log.kept_from(ALLOCATION_ENABLE) is not None,
+    )
+
+
+def _missing(ctx: StepContext, away: list[str], members: tuple[NodeSeen, ...]) -> StepFailedError:
+    """A member of an adopted cluster that does not answer hangs, or someone has given it another address."""
+    adopted = {node.name: node for node in ctx.cluster.nodes if node.rest_url is not None}
+    if not set(away) <= adopted.keys() & {member.name for member in members}:
+        return StepFailedError(
+            f"{', '.join(away)} went away since the safety check",
+            evidence={"away": away},
+            remedy="bring it back, see its log for the cause, then retry",
+        )
+    adopt = command("shardlift cluster adopt {} {}", ctx.cluster.name, ctx.node.url)
+    return StepFailedError(
+        f"{named(away[0])} is in the cluster, but does not answer at {adopted[away[0]].url}",
+        evidence={"away": away},
+        remedy=f"if it has another address now, run `{adopt}` with the same options as before; otherwise see its log; "
+        "then retry",
+    )
 
 
 async def _away(ctx: StepContext, members: tuple[NodeSeen, ...]) -> list[str]:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from shardlift.model import CopyState, Health, Observation
+from shardlift.model import CopyState, Health, IndexSeen, Observation
+from shardlift.planning.allocation.chooser import Chooser
+from shardlift.planning.allocation.state import Index, State, build_state
 
 _NEW = "INDEX_CREATED"
+_YOUNG_S = 60.0
 _SETTLED = frozenset({CopyState.STARTED, CopyState.RELOCATING})
 
 
@@ -20,8 +23,8 @@ def needs_second_look(seen: Observation) -> bool:
 
 
 def without_new_indices(before: Observation, now: Observation) -> Observation:
-    """Return the second look without the indices that are younger than the first one. What is left, has stayed."""
-    old = {index.name for index in before.indices}
+    """Return the second look without the indices that are younger than the first one, or that still start."""
+    old = {index.name for index in before.indices} - _starting(now)
     indices = tuple(index for index in now.indices if index.name in old)
     shards = tuple(copy for copy in now.shards if copy.index in old)
     states = [copy.state for copy in shards]
@@ -32,3 +35,30 @@ def without_new_indices(before: Observation, now: Observation) -> Observation:
         unassigned=states.count(CopyState.UNASSIGNED),
     )
     return replace(now, indices=indices, shards=shards, health=health)
+
+
+def _starting(seen: Observation) -> set[str]:
+    """Return the young indices whose copies have not all started yet, although each has a place."""
+    unsettled = [copy for copy in seen.shards if copy.state not in _SETTLED]
+    names = {copy.index for copy in unsettled} & {index.name for index in seen.indices if _young(index, seen)}
+    names -= {copy.index for copy in unsettled if copy.node is None and copy.unassigned_reason != _NEW}
+    if not names or not seen.nodes:
+        return set()
+    state = build_state(seen, (), max(node.release for node in seen.nodes))
+    chooser = Chooser(state)
+    return {name for name in sorted(names) if _placed(state, chooser, state.indices[name])}
+
+
+def _young(index: IndexSeen, seen: Observation) -> bool:
+    created_ms = index.settings.get("index.creation_date", "")
+    return created_ms.isdecimal() and abs(seen.at.timestamp() - int(created_ms) / 1000) < _YOUNG_S
+
+
+def _placed(state: State, chooser: Chooser, index: Index) -> bool:
+    """Whether each unassigned copy of the index finds a node."""
+    waiting = [copy for group in index.groups for copy in group.copies if copy.place is None]
+    for copy in sorted(waiting, key=lambda one: not one.primary):
+        if (place := chooser.choose(copy)) is None:
+            return False
+        state.put(copy, place)
+    return True

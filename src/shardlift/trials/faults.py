@@ -17,6 +17,8 @@ from shardlift.trials.time import VirtualClock
 
 _MIB = 2**20
 _EXCLUDE_ID = "cluster.routing.allocation.exclude._id"
+_PIN = "index.routing.allocation.require._name"
+_SINGLE_EVERY_S = 4.0
 
 
 class Stage(Protocol):
@@ -146,6 +148,23 @@ async def _logs_begin(stage: Stage, fault: Fault) -> None:
         await stage.clock.sleep(1)
 
 
+async def _single_copies_begin(stage: Stage, fault: Fault) -> None:
+    """A policy creates an index without replicas every few seconds, so some come while a sub-step waits."""
+    for number in range(int(fault.for_s / _SINGLE_EVERY_S)):
+        name = f"{fault.where}-{number}"
+        stage.invariants.created[name] = stage.clock.elapsed_s()
+        stage.world.create_index(IndexSpec(name, primaries=1, replicas=0, copy_bytes=_MIB))
+        await stage.clock.sleep(_SINGLE_EVERY_S)
+
+
+async def _index_pinned(stage: Stage, fault: Fault) -> None:
+    """As a shrink does first. The index stays green, but most of its copies would not return after a stop."""
+    stage.world.put_index_setting(fault.where, _PIN, fault.value)
+    await stage.clock.sleep(fault.for_s)
+    stage.invariants.note(f"{fault.where} is pinned no longer")
+    stage.world.put_index_setting(fault.where, _PIN, None)
+
+
 async def _index_deleted(stage: Stage, fault: Fault) -> None:
     stage.world.delete_index(fault.where)
 
@@ -171,6 +190,8 @@ _CAUSES: dict[str, Callable[[Stage, Fault], Awaitable[None]]] = {
     "exclusion removed": _exclusion_removed,
     "index created": _index_created,
     "an index every second": _logs_begin,
+    "indices without replicas": _single_copies_begin,
+    "index pinned": _index_pinned,
     "index deleted": _index_deleted,
     "snapshot": _snapshot,
 }

@@ -18,6 +18,7 @@ _RAISE_MAX = 4
 # One seed of eleven moves dedicated masters to other zones. Not drawn either.
 _ELEVEN, _MOVED = 11, 10
 _THIRTEEN, _ALONE, _LOGS = 13, 3, 8  # a node comes back alone, and indices begin all the time
+_SEVENTEEN, _PINNED, _SINGLE = 17, 7, 14  # an index is pinned to a node, and new indices have no replicas
 _EXTRA_MASTER = "trial-spare-master"
 _MOVES = (
     ("ess-master", MULTI_AZ_CHANGE, "zone-a,zone-b,zone-c"),
@@ -197,7 +198,7 @@ def draw(seed: int) -> Scenario:
         raise_max=_RAISE_MAX if raised else 1,
         loads=_loads(seed, names) if raised else (),
     )
-    drawn = replace(drawn, faults=_later_faults(seed, names, drawn.faults))
+    drawn = replace(drawn, faults=_index_faults(seed, names, _later_faults(seed, names, drawn.faults)))
     return _moved(drawn) if moves else drawn
 
 
@@ -210,6 +211,19 @@ def _later_faults(seed: int, names: tuple[str, ...], faults: tuple[Fault, ...]) 
     kind, lengths_s = kinds[seed % _THIRTEEN]
     where = dice.choice(names) if kind.startswith("node") else "logs"
     added = Fault(dice.uniform(1, 200), kind, where, for_s=dice.uniform(*lengths_s))
+    return tuple(sorted((*faults, added), key=lambda fault: fault.at_s))
+
+
+def _index_faults(seed: int, names: tuple[str, ...], faults: tuple[Fault, ...]) -> tuple[Fault, ...]:
+    """Add a fault of an index to some seeds, again with other dice."""
+    dice = random.Random(seed ^ 0x1DE5)  # noqa: S311  (repeatable on purpose)
+    at_s, for_s = dice.uniform(1, 100), dice.uniform(20, 400)
+    if seed % _SEVENTEEN == _PINNED:
+        added = Fault(at_s, "index pinned", "index-0", dice.choice(names), for_s)
+    elif seed % _SEVENTEEN == _SINGLE:
+        added = Fault(at_s, "indices without replicas", "single", for_s=for_s / 4)
+    else:
+        return faults
     return tuple(sorted((*faults, added), key=lambda fault: fault.at_s))
 
 

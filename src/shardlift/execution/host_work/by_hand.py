@@ -17,12 +17,17 @@ from shardlift.execution.context import (
     StepFailedError,
     SuspendedError,
 )
-from shardlift.execution.danger import danger
+from shardlift.execution.danger import danger, stop_question
 from shardlift.execution.host_work.by_others import ByOthers, arrival, has_stopped, members_of
 from shardlift.execution.joining import JOIN_PAUSE_S, another_joins
-from shardlift.model import ALLOCATION_ENABLE, NodeSeen, SubStep, Wait, WaitKind, paused
+from shardlift.execution.late_copies import move_late_copies
+from shardlift.model import ALLOCATION_ENABLE, NodeSeen, Severity, SubStep, Wait, WaitKind, paused
 from shardlift.planning.by_hand import instruction, replacement_instruction, restart_instruction
+from shardlift.planning.rules.returning import copies_can_return
 from shardlift.printed import named
+
+# The rule copies_can_return reads the whole cluster, and a person may take days.
+_RULE_S = 15.0
 
 
 class ByHand(ByOthers):
@@ -82,21 +87,46 @@ class _Watch:
 
     def __init__(self, ctx: StepContext) -> None:
         self._ctx = ctx
-        self._problem: StepFailedError | None = None
+        self._problem: str | None = None
         self._held: bool | None = None
         self._look_at_s = -math.inf
+        self._no_return: str | None = None
+        self._rule_at_s = ctx.clock.elapsed_s() + _RULE_S
 
     async def may_stop(self) -> bool:
         ctx, begun_s = self._ctx, self._ctx.clock.elapsed_s()
         if begun_s >= self._look_at_s:
-            self._problem = await danger(ctx)
-            if self._problem is None and await ctx.engine.snapshot_runs():
-                self._problem = StepFailedError("a snapshot is running, and would be incomplete without the node")
+            self._problem = await self._look()
             self._look_at_s = begun_s + READING_REST * (ctx.clock.elapsed_s() - begun_s)
             await self._hold(held=self._problem is None)
         if self._problem is not None:
-            await _ask(ctx, f"you: leave {named(ctx.node.name)} running for now: {self._problem.message}", "")
+            await _ask(ctx, f"you: leave {named(ctx.node.name)} running for now: {self._problem}", "")
         return self._problem is None
+
+    async def _look(self) -> str | None:
+        """Return why the node may not stop now. The last copies of new indices begin to leave it."""
+        ctx = self._ctx
+        problem = await danger(ctx)
+        if problem is not None and not problem.findings:
+            return problem.message
+        if await ctx.engine.snapshot_runs():
+            return "a snapshot is running, and would be incomplete without the node"
+        if problem is None:
+            return await self._copies_would_not_return()
+        late = await move_late_copies(ctx)
+        if late.leaving:
+            return f"Shardlift waits for {late.waiting_for}"
+        return f"{problem.message}; remedy: {(late.stuck or problem.findings)[0].remedy}"
+
+    async def _copies_would_not_return(self) -> str | None:
+        if self._ctx.clock.elapsed_s() >= self._rule_at_s:
+            findings = copies_can_return(await stop_question(self._ctx))
+            found = next((one for one in findings if one.severity is Severity.BLOCK), None)
+            self._no_return = (
+                None if found is None else f"{found.reason}: {found.subject} ({found.evidence}); remedy: {found.remedy}"
+            )
+            self._rule_at_s = self._ctx.clock.elapsed_s() + _RULE_S
+        return self._no_return
 
     async def _hold(self, *, held: bool) -> None:
         """Hold the allocation only while the node may stop. Otherwise the missing replicas could not return."""

@@ -39,6 +39,22 @@ async def arrival(ctx: StepContext, member: NodeSeen | None) -> Outcome | None:
         return None
     if (member.engine, member.version) != (ctx.image.engine, ctx.image.version):
         return None
+    back = f"The node is back as {member.engine} {member.version}"
     if ctx.plan.host is not None:
-        await ctx.relocate(member.address.rpartition("/")[2].rpartition(":")[0].strip("[]"))
-    return Outcome(f"The node is back as {member.engine} {member.version}.")
+        await ctx.relocate(_host(member.address))
+    elif ctx.node.rest_url is not None:  # adopted: a new container or DHCP may have given it another address
+        try:
+            place = (await ctx.engine.places()).get(member.name)
+        except EngineError:
+            place = None
+        if place is None:  # it has not answered yet
+            return None
+        if (address := _host(place[0])) not in {"", ctx.node.address}:
+            await ctx.relocate(address)
+            return Outcome(f"{back}, at {address} instead of {ctx.node.address}.")
+    return Outcome(f"{back}.")
+
+
+def _host(address: str) -> str:
+    """Return the host of an address such as `node-1/10.0.0.1:9200`."""
+    return address.rpartition("/")[2].rpartition(":")[0].strip("[]")

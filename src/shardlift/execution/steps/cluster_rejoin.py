@@ -11,6 +11,7 @@ from shardlift.execution.astray import astray
 from shardlift.execution.context import READING_REST, Outcome, StepContext, StepFailedError, SuspendedError
 from shardlift.execution.ended import engine_ended
 from shardlift.execution.joining import JOIN_PAUSE_S, another_joins
+from shardlift.execution.missing_copies import Unassigned, canary_copies
 from shardlift.execution.undo_log import VOTING
 from shardlift.hosts.protocol import Owner
 from shardlift.model import (
@@ -20,7 +21,6 @@ from shardlift.model import (
     Health,
     HealthSeen,
     NodeSeen,
-    ShardCopy,
     SubStep,
     Wait,
     WaitKind,
@@ -34,7 +34,7 @@ _LONG_POLL_S = 2.0
 # How long another node may be missing before the sub-step fails. The engines themselves drop a node after three failed
 # checks of 1 s by default; this is three times as long.
 _OTHERS_GONE_S = 10.0
-_RETRY_S = 60.0
+_CANARY_LOOK_S = 15.0
 
 
 async def cluster_rejoin(ctx: StepContext) -> Outcome:
@@ -77,10 +77,10 @@ async def cluster_rejoin(ctx: StepContext) -> Outcome:
 async def _approved(ctx: StepContext, member: NodeSeen) -> None:
     """Wait until someone approves the canary, or aborts the task.
 
-    This wait has no limit. The node is back and held no shards when it left, so the cluster misses nothing. If someone
-    removes its exclusion in the meantime, Shardlift restores it.
+    This wait has no limit. The cluster misses only replicas that no other node takes, and the wait names them. If
+    someone removes the exclusion of the node in the meantime, Shardlift restores it.
     """
-    reported = False
+    reported, copies, look_at_s = "", "and takes no shards until then", -math.inf
     async for _ in ctx.rounds(math.inf):
         control = await ctx.control()
         if control.approved or control.aborting:
@@ -91,21 +91,15 @@ async def _approved(ctx: StepContext, member: NodeSeen) -> None:
         if ctx.plan.drained:
             with suppress(EngineError):  # the next round tries again
                 await ctx.undo_log.add_token(EXCLUDE_NAME, ctx.node.name)
-        if not reported:
-            reason = f"approval; the canary is back as {member.engine} {member.version}, {await _shards_held(ctx)}"
+        if (begun_s := ctx.clock.elapsed_s()) < look_at_s:
+            continue
+        with suppress(EngineError):
+            copies = await canary_copies(ctx)
+        look_at_s = begun_s + max(_CANARY_LOOK_S, READING_REST * (ctx.clock.elapsed_s() - begun_s))
+        reason = f"approval; the canary is back as {member.engine} {member.version}, {copies}"
+        if reason != reported:
             await ctx.report(Wait(WaitKind.APPROVAL, reason, {"task_id": ctx.task_id}).as_progress())
-            reported = True
-
-
-async def _shards_held(ctx: StepContext) -> str:
-    """Say which shards the canary has. If someone started it while its task had failed, it may have taken some."""
-    try:
-        held = sum(copy.node == ctx.node.name for copy in await ctx.engine.shards())
-    except EngineError:
-        held = 0
-    if not held:
-        return "and takes no shards until then"
-    return f"and takes no more shards until then; it took {held} when someone started it after the task had failed"
+            reported = reason
 
 
 async def _joined(ctx: StepContext) -> NodeSeen:
@@ -169,10 +163,10 @@ async def _stable(ctx: StepContext, progress: Mapping[str, object]) -> Health:
 
     Raises StepFailedError after `rejoin_timeout_s` in which nothing has moved.
     """
-    moving, waiting = _Moving(ctx), _Unassigned(ctx)
+    moving, waiting = _Moving(ctx), Unassigned(ctx)
     gone_since_s: float | None = None
     look_at_s = -math.inf
-    why = "the cluster did not answer"
+    why, remedy = "the cluster did not answer", None
     async for _ in ctx.rounds(math.inf):
         if moving.stalled:
             break
@@ -201,47 +195,24 @@ async def _stable(ctx: StepContext, progress: Mapping[str, object]) -> Health:
                 begun_s = ctx.clock.elapsed_s()
                 if begun_s < look_at_s:
                     continue
-                unexplained = unexplained_unassigned(await ctx.engine.observe())
+                seen = await ctx.engine.observe()
+                unexplained = unexplained_unassigned(seen)
                 look_at_s = begun_s + READING_REST * (ctx.clock.elapsed_s() - begun_s)
                 if health.status is Health.YELLOW and not unexplained:
                     return health.status
-                why = await waiting.explained(unexplained)
+                why, remedy = await waiting.explained(seen, unexplained), waiting.remedy
             else:
-                why = f"{health.initializing} copies initializing, {health.relocating} relocating"
+                why, remedy = f"{health.initializing} copies initializing, {health.relocating} relocating", None
                 await moving.look(health)
-            await ctx.report(
-                {**progress, "waiting_for": f"the cluster to become stable: {why}", "shards_left": health.initializing}
-            )
+            waiting_for = f"the cluster to become stable: {why}{f'; remedy: {remedy}' if remedy else ''}"
+            await ctx.report({**progress, "waiting_for": waiting_for, "shards_left": health.initializing})
         except EngineError as error:
             why = error.message
     raise StepFailedError(
         f"the cluster did not become stable within {ctx.settings.rejoin_timeout_s:.0f} s: {why}",
         evidence={"why": why},
-        remedy="GET _cluster/allocation/explain gives the reason; fix it, then retry",
+        remedy=f"{remedy or 'GET _cluster/allocation/explain gives the reason; fix it'}, then retry",
     )
-
-
-class _Unassigned:
-    """Copies that the engine places nowhere. After five failed tries it gives up on a copy, until someone asks."""
-
-    def __init__(self, ctx: StepContext) -> None:
-        self._ctx = ctx
-        self._retry_at_s = -math.inf
-
-    async def explained(self, copies: tuple[ShardCopy, ...]) -> str:
-        """Let the engine try again, and return its reason."""
-        if not copies:
-            return "the state of its copies has just changed"
-        names = ", ".join(f"{copy.index}[{copy.shard}]" for copy in copies[:5])
-        reason = ""
-        if self._ctx.clock.elapsed_s() >= self._retry_at_s:
-            self._ctx.check_lease()
-            await self._ctx.engine.retry_failed()
-            self._retry_at_s = self._ctx.clock.elapsed_s() + _RETRY_S
-        with suppress(EngineError):  # it may have a place by now
-            told = (await self._ctx.engine.explain(copies[0])).decisions
-            reason = next((f" ({one.explanation})" for one in told if one.verdict == "NO" and one.explanation), "")
-        return f"unassigned and not explained: {names}{reason}"
 
 
 class _Moving:

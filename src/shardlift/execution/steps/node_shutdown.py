@@ -5,6 +5,7 @@ from __future__ import annotations
 from shardlift.execution.context import Outcome, StepContext, StepFailedError
 from shardlift.execution.danger import danger
 from shardlift.execution.host_work import host_work
+from shardlift.execution.late_copies import LateCopies, move_late_copies
 from shardlift.execution.spare_nodes import join_temporary_master
 from shardlift.hosts.scripts import script_of
 
@@ -33,14 +34,23 @@ async def node_shutdown(ctx: StepContext) -> Outcome:
 async def _last_look(ctx: StepContext) -> None:
     """Raise StepFailedError unless the cluster can do without the node now.
 
-    A master-eligible node that hangs stays in the cluster for half a minute, but its vote is already missing.
+    A master-eligible node that hangs stays in the cluster for half a minute, but its vote is already missing. The
+    last copies of new indices leave first, if the plan moves such copies.
     """
-    await _snapshots_end(ctx)
-    problem = None
-    async for _ in ctx.rounds(_BLIP_S):
+    problem, moved_s = None, None
+    async for _ in ctx.rounds(ctx.settings.drain_timeout_s):
+        await _snapshots_end(ctx)
         problem = await danger(ctx)
         if problem is None:
             return
+        late = await move_late_copies(ctx) if problem.findings else LateCopies()
+        if late.leaving:
+            await ctx.unless_aborted("before the node was stopped")
+            await ctx.report({"waiting_for": late.waiting_for})
+        if late.leaving or moved_s is None:
+            moved_s = ctx.clock.elapsed_s()
+        elif ctx.clock.elapsed_s() - moved_s >= _BLIP_S:
+            break
     assert problem is not None, "there was at least one round"
     raise problem
 

@@ -3,12 +3,24 @@
 from __future__ import annotations
 
 from shardlift.execution.context import READING_REST, Outcome, StepContext, StepFailedError
+from shardlift.execution.danger import stop_question
+from shardlift.execution.late_copies import move_late_copies
 from shardlift.model import Finding, Health, Observation, Severity
 from shardlift.planning.rules.lists import check_node
-from shardlift.planning.rules.rule_input import RuleInput
 
-# Findings of these rules can disappear without anybody's help. A red cluster gets less time than the others.
-_PASSING = frozenset({"cluster_healthy", "cluster_state_at_rest", "load_low", "no_running_snapshot", "no_running_work"})
+# Findings of these rules can disappear without anybody's help, as the pin of a shrink does. A red cluster gets less
+# time than the others.
+_PASSING = frozenset(
+    {
+        "cluster_healthy",
+        "cluster_state_at_rest",
+        "copies_can_return",
+        "load_low",
+        "no_running_snapshot",
+        "no_running_work",
+    }
+)
+_LAST_COPY = "last_started_copy"
 
 
 async def safety_check(ctx: StepContext) -> Outcome:
@@ -17,8 +29,8 @@ async def safety_check(ctx: StepContext) -> Outcome:
     If only passing conditions forbid the stop, such as a snapshot, the sub-step waits for a limited time. Any other
     finding of severity `block` fails the task.
 
-    Checks first: whether our cluster settings are still in force. May run twice: apart from these settings it changes
-    nothing. A resumed task repeats it, because an old result proves nothing.
+    Checks first: whether our cluster settings are still in force. May run twice: apart from these settings it only
+    moves the last copies of new indices. A resumed task repeats it, because an old result proves nothing.
     """
     notes = await ctx.undo_log.reassert()
     seen, findings = await _wait_for_rules(ctx)
@@ -40,16 +52,17 @@ async def _wait_for_rules(ctx: StepContext) -> tuple[Observation, tuple[Finding,
         begun_s = ctx.clock.elapsed_s()
         if begun_s < look_at_s:
             continue
-        seen, findings = await _check_rules(ctx)
+        asked = await stop_question(ctx)
+        seen, findings = asked.seen, check_node(asked)
         blocking = tuple(finding for finding in findings if finding.severity is Severity.BLOCK)
         if not blocking:
             return seen, findings
         now_s = ctx.clock.elapsed_s()
         red_since_s = None if seen.health.status is not Health.RED else red_since_s or now_s
         lasting = red_since_s is not None and now_s - red_since_s >= ctx.settings.drain_stalled_s
-        if lasting or not {finding.rule for finding in blocking} <= _PASSING:
+        reason = None if lasting else await _passing(ctx, blocking)
+        if reason is None:
             break
-        reason = f"{blocking[0].reason} ({blocking[0].evidence}); {blocking[0].remedy}"
         await ctx.report({"waiting_for": reason, "findings": [finding.as_dict() for finding in blocking]})
         look_at_s = now_s + READING_REST * (now_s - begun_s)
     raise StepFailedError(
@@ -57,16 +70,15 @@ async def _wait_for_rules(ctx: StepContext) -> tuple[Observation, tuple[Finding,
     )
 
 
-async def _check_rules(ctx: StepContext) -> tuple[Observation, tuple[Finding, ...]]:
-    seen = await ctx.engine.observe()
-    rule_input = RuleInput(
-        seen=seen,
-        cluster=ctx.cluster,
-        image=ctx.image,
-        strategy=ctx.strategy,
-        node=ctx.node,
-        mates=ctx.also_away,
-        budget=1 + sum(node.name in ctx.also_away for node in ctx.cluster.nodes),
-        own_tokens=await ctx.undo_log.own_tokens(),
-    )
-    return seen, check_node(rule_input)
+async def _passing(ctx: StepContext, blocking: tuple[Finding, ...]) -> str | None:
+    """Return what to wait for, None if that is in vain. Last copies of new indices leave once nothing else blocks."""
+    rules = {finding.rule for finding in blocking}
+    if rules == {_LAST_COPY} and ctx.plan.moves_last_copies:
+        late = await move_late_copies(ctx)
+        if late.leaving:
+            return late.waiting_for
+        if late.stuck:
+            return None
+    if not rules <= _PASSING | ({_LAST_COPY} if ctx.plan.moves_last_copies else set()):
+        return None
+    return f"{blocking[0].reason} ({blocking[0].evidence}); {blocking[0].remedy}"
