@@ -81,6 +81,7 @@ BLOCKS: dict[str, RuleInput] = {
     "cluster_state_at_rest": rule_input(health=replace(GREEN, in_flight_fetch=1)),
     "data_nodes_minimum": with_roles("data+master", "data+master", "master", shards=(), indices=()),
     "master_quorum": with_roles("data+master", "data+master", "data"),
+    "copies_can_return": rule_input(indices=(index(settings={"index.routing.allocation.require._name": NAMES[0]}),)),
     "last_started_copy": rule_input(IN_PLACE, shards=(copy(NAMES[0], primary=True),), indices=(index(replicas=0),)),
     "copies_fit": rule_input(indices=(index(replicas=2),)),
     "closed_indices_replicated": rule_input(indices=(index(), index("shut", closed=True))),

@@ -18,6 +18,7 @@ from shardlift.planning.rules import (
     placement,
     products,
     readiness,
+    returning,
     removed_settings,
     zones,
 )
@@ -59,6 +60,7 @@ PLAN_RULES: tuple[Rule, ...] = (
     availability.data_nodes_minimum,
     availability.master_quorum,
     availability.last_started_copy,
+    returning.copies_can_return,
     availability.writes_go_on,
     placement.copies_fit,
     placement.closed_indices_replicated,
@@ -130,6 +132,7 @@ NODE_RULES: tuple[Rule, ...] = (
     order.one_master_at_a_time,
     order.last_old_master,
     availability.last_started_copy,
+    returning.copies_can_return,
     hosts.index_compatible,
     placement.closed_indices_replicated,
     disks.disk_room,
