@@ -157,6 +157,15 @@ async def test_the_plan_says_why_there_is_none(world: World) -> None:
         await world.service.check(UpgradeRequest(half.id, "opensearch:3.8.0"))
 
 
+async def test_choices_that_no_address_can_hold_get_their_answer(world: World) -> None:
+    async with signed_in(world, Role.OWNER, None) as client:
+        form, url = {"csrf": csrf_of(await client.get("/help"))}, f"/clusters/{world.cluster.id}/upgrade/plan"
+        answer = await client.post(url, data=form | {"window": "a" * 3000})
+        assert (answer.status_code, "at most 256" in answer.text) == (400, True)
+        answer = await client.post(url, data=form | {"window": "; ".join(["mon,tue 01:00-05:00 Europe/Berlin"] * 50)})
+        assert answer.status_code == 200
+
+
 async def test_a_button_switches_the_allocation_on(world: World) -> None:
     async with world.service.backend.engine(world.cluster) as engine:
         await engine.put_setting("persistent", ALLOCATION_ENABLE, "none")

@@ -15,6 +15,7 @@ from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.protocol import Driver, Owner
 from shardlift.model import Cluster, PlannedHop, Strategy, Task
 from shardlift.planning.guess import batches_s
+from shardlift.server.http_server import URL_MAX_BYTES
 from shardlift.server.web import standings
 from shardlift.server.web.forms import Form
 from shardlift.server.web.render import download, page, shown
@@ -146,7 +147,11 @@ async def plan_upgrade(visit: Visit, name: str) -> HTMLResponse:
 @router.post("/clusters/{name}/upgrade/plan")
 async def update_plan(visit: Visit, name: str) -> Response:
     cluster = await visit.cluster(name)
-    return RedirectResponse(_address(cluster, form_of(cluster, visit.form)), 303)
+    form = form_of(cluster, visit.form)
+    if len(address := _address(cluster, form)) <= URL_MAX_BYTES:
+        return RedirectResponse(address, 303)
+    values = await _values(visit, await standings.of_cluster(visit.service, cluster), form)
+    return page(visit, shown("check.html", **values, report=False), status=form.status)
 
 
 def _address(cluster: Cluster, form: Form) -> str:
