@@ -11,6 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from shardlift.model import TaskStatus, Wait, WaitKind
 from shardlift.server.metrics import task_state
+from tests.api_client import open_api
 from tests.api_world import World, make_world
 from tests.observations import CLUSTER, NEW
 from tests.samples import make_task
@@ -41,6 +42,17 @@ async def test_a_scrape_has_the_newest_task_of_each_cluster(world: World) -> Non
     ]
     assert found["shardlift_task_nodes", *name, "waiting"] == 3
     assert ("shardlift_task_last_progress_timestamp_seconds", *name) in found
+
+
+async def test_an_administrator_scrapes_all_projects_and_a_viewer_its_own(fast_home: Path) -> None:
+    async with open_api(fast_home) as api:
+        worlds = [await make_world(api) for _ in range(2)]
+        for one in worlds:
+            await one.keep(at_rest=True)
+        for rights, seen in (({"viewer": True}, [True, False]), ({"administrator": True}, [True, True])):
+            key = await api.service.keys.create(worlds[0].mine.project_id, **rights)
+            text = await text_of(worlds[0], key.token)
+            assert [one.mine.project in text for one in worlds] == seen
 
 
 @pytest.mark.asyncio(loop_scope="session")

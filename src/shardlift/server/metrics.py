@@ -14,7 +14,7 @@ from starlette.responses import Response
 from shardlift import __version__
 from shardlift.model import StepStatus, Task, TaskStatus, WaitKind, open_at
 from shardlift.planning.eta import eta
-from shardlift.server.auth.callers import Caller, authenticate
+from shardlift.server.auth.callers import Caller, Rights, authenticate
 from shardlift.service.service import Service
 from shardlift.store.journal import held_settings
 
@@ -35,7 +35,7 @@ _STATES = {
 async def show_metrics(request: Request) -> Response:
     """Answer a scrape. It needs a token of an access key, and sees the clusters that this key may see."""
     caller = await _caller(request)
-    text = await metrics_text(caller.service, caller.scope)
+    text = await metrics_text(caller.service, None if caller.rights >= Rights.ADMINISTRATOR else caller.scope)
     return Response(text, media_type=_TYPE)
 
 

@@ -331,6 +331,23 @@ def test_a_shared_link_leads_guests_to_this_upgrade(site: Site, browser: Browser
         assert guest.evaluate("document.documentElement.scrollHeight") == 1080
         assert [one["expires"] > 0 for one in others.cookies()] == [True], "it outlives the browser"
         press(page, "Share")
+        page.locator("#links tr", has_text="For colleagues").filter(has_text="1 browser").get_by_role("button").click()
+        see(page, "Shared links")
+        expect(page.locator("#links tr")).to_have_count(3)
         press(page, "End all shared links")
-        guest.reload()
         see(guest, "Sign in")
+
+
+def test_only_our_own_form_signs_in(site: Site, context: BrowserContext, tmp_path: Path) -> None:
+    page = site.sign_in(context)
+    token = str(site.run("key", "create", "--name", "wall", "--viewer")["token"])
+    form = f'<form method="post" action="{site.url}/sign-in"><button name="token" value="{token}">Go</button></form>'
+    (tmp_path / "other.html").write_text(form)
+    page.goto((tmp_path / "other.html").as_uri())
+    page.get_by_role("button").click()
+    expect(page.locator("#error")).to_contain_text("from another site")
+    page.get_by_label("paste the token").fill(token)
+    press(page, "Sign in")
+    see(page, ", owner")
+    press(page, "Change the sign-in")
+    expect(page.locator(".account p").first).to_contain_text("), viewer")

@@ -30,7 +30,7 @@ STATES = {
 }
 OTHERS = (
     "/", "/?group=version", "/add", "/wall", "/activity", "/releases", "/help", "/nowhere", "/sign-in",
-    "/clusters/reviews/snapshots", "/clusters/reviews/rebuild", "/clusters/reviews/nodes/replace",
+    "/share", "/clusters/reviews/snapshots", "/clusters/reviews/rebuild", "/clusters/reviews/nodes/replace",
     "/clusters/reviews/remove", "/clusters/reviews/upgrade/commands?image=3.4.0",
 )  # fmt: skip
 
