@@ -351,3 +351,7 @@ def test_only_our_own_form_signs_in(site: Site, context: BrowserContext, tmp_pat
     see(page, ", owner")
     press(page, "Change the sign-in")
     expect(page.locator(".account p").first).to_contain_text("), viewer")
+    page.goto(site.sign_in(context).url)
+    page.set_viewport_size({"width": 320, "height": 600})
+    page.locator(".account summary span").evaluate("name => name.textContent = 'a long name (key A8DBF45C)'")
+    assert page.evaluate("document.documentElement.scrollWidth") <= 320

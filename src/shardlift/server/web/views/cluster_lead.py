@@ -197,7 +197,7 @@ def path_lead(
         return replace(
             lead,
             headline=text("{} waits for {}: {} too old for {}", cluster.name, who, indices, there),
-            detail=f"{so_far}{can} rebuild these indices now, and then go on by itself.",
+            detail=f"{so_far}{can} rebuild these indices now. The upgrade then goes on by itself.",
             buttons=(Button("Rebuild them and go on", f"{url}/rebuild", post=True, main=True),) if may_rebuild else (),
             facts=facts if may_rebuild else (ask, *facts[1:]),
         )
