@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import threading
 import time
@@ -124,6 +125,8 @@ async def test_people_sign_in_with_their_company_s_account(fast_home: Path, prov
         back = await way_back(browser)
         forged = await browser.get("/sign-in/return?code=code&state=other")
         assert (forged.status_code, "the sign-in failed" in forged.text.lower()) == (403, True)
+        deep = {"Cookie": f"shardlift-provider={base64.urlsafe_b64encode(b'[' * 30_000).decode()}"}
+        assert (await browser.get("/sign-in/return", headers=deep)).status_code == 403
         assert (await browser.get(back)).status_code == 303
         assert await browser.who() == "ann, operator"
 

@@ -56,7 +56,7 @@ async def finish(request: Request) -> Response:
         request.scope["session"] = json.loads(base64.urlsafe_b64decode(request.cookies.get(_COOKIE, "")))
         tokens = await provider.authorize_access_token(request)
         claims = tokens["userinfo"]  # those of the ID token
-    except (OAuthError, JoseError, ValueError, KeyError, TypeError) as error:
+    except (OAuthError, JoseError, ValueError, KeyError, TypeError, RecursionError) as error:
         remedy = "start again at /sign-in"
         if request.query_params.get("error") == "invalid_scope":
             remedy = (
