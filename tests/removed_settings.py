@@ -1,168 +1,39 @@
-"""Settings that a real node of one release has, and a real node of the next one does not.
+"""Which settings real releases know, as `tools/engine_settings.py` has recorded it."""
 
-The settings of X-Pack and of security plugins, and the booleans that `node.roles` replaces, are not in this list.
-"""
+from __future__ import annotations
 
-GONE = {
-    ("elasticsearch", "7.10.2"): (
-        "action.master.force_local",
-        "http.enabled",
-        "http.netty.receive_predictor_max",
-        "http.netty.receive_predictor_min",
-        "http.pipelining",
-        "node.store.allow_mmapfs",
-        "thread_pool.bulk.queue_size",
-        "thread_pool.bulk.size",
-        "thread_pool.index.queue_size",
-        "thread_pool.index.size",
-    ),
-    ("elasticsearch", "8.19.21"): (
-        "bootstrap.system_call_filter",
-        "client.transport.ignore_cluster_name",
-        "client.transport.nodes_sampler_interval",
-        "client.transport.ping_timeout",
-        "client.transport.sniff",
-        "cluster.join.timeout",
-        "cluster.remote.connect",
-        "cluster.routing.allocation.disk.include_relocations",
-        "cluster.routing.allocation.exclude._tier",
-        "cluster.routing.allocation.include._tier",
-        "cluster.routing.allocation.require._tier",
-        "cluster.routing.allocation.shard_state.reroute.priority",
-        "discovery.zen.bwc_ping_timeout",
-        "discovery.zen.commit_timeout",
-        "discovery.zen.fd.connect_on_network_disconnect",
-        "discovery.zen.fd.ping_interval",
-        "discovery.zen.fd.ping_retries",
-        "discovery.zen.fd.ping_timeout",
-        "discovery.zen.fd.register_connection_listener",
-        "discovery.zen.hosts_provider",
-        "discovery.zen.join_retry_attempts",
-        "discovery.zen.join_retry_delay",
-        "discovery.zen.join_timeout",
-        "discovery.zen.master_election.ignore_non_master_pings",
-        "discovery.zen.master_election.wait_for_joins_timeout",
-        "discovery.zen.max_pings_from_another_master",
-        "discovery.zen.minimum_master_nodes",
-        "discovery.zen.no_master_block",
-        "discovery.zen.ping.unicast.concurrent_connects",
-        "discovery.zen.ping.unicast.hosts",
-        "discovery.zen.ping.unicast.hosts.resolve_timeout",
-        "discovery.zen.ping_timeout",
-        "discovery.zen.publish.max_pending_cluster_states",
-        "discovery.zen.publish_diff.enable",
-        "discovery.zen.publish_timeout",
-        "discovery.zen.send_leave_request",
-        "discovery.zen.unsafe_rolling_upgrades_enabled",
-        "gateway.auto_import_dangling_indices",
-        "gateway.expected_master_nodes",
-        "gateway.expected_nodes",
-        "gateway.recover_after_master_nodes",
-        "gateway.recover_after_nodes",
-        "http.content_type.required",
-        "http.tcp_no_delay",
-        "indices.breaker.accounting.limit",
-        "indices.breaker.accounting.overhead",
-        "network.tcp.connect_timeout",
-        "node.local_storage",
-        "node.max_local_storage_nodes",
-        "node.pidfile",
-        "node.remote_cluster_client",
-        "pidfile",
-        "processors",
-        "repositories.fs.compress",
-        "search.remote.connect",
-        "search.remote.connections_per_cluster",
-        "search.remote.initial_connect_timeout",
-        "search.remote.node.attr",
-        "thread_pool.listener.queue_size",
-        "thread_pool.listener.size",
-        "thread_pool.search.auto_queue_frame_size",
-        "thread_pool.search.max_queue_size",
-        "thread_pool.search.min_queue_size",
-        "thread_pool.search.target_response_time",
-        "thread_pool.search_throttled.auto_queue_frame_size",
-        "thread_pool.search_throttled.max_queue_size",
-        "thread_pool.search_throttled.min_queue_size",
-        "thread_pool.search_throttled.target_response_time",
-        "transport.features.x-pack",
-        "transport.tcp.compress",
-        "transport.tcp.connect_timeout",
-        "transport.tcp.port",
-        "transport.tcp_no_delay",
-    ),
-    ("elasticsearch", "9.2.4"): (
-        "client.type",
-        "cluster.routing.allocation.disk.watermark.enable_for_single_data_node",
-        "cluster.routing.allocation.write_load_decider.shard_write_load_polling_interval",
-        "tracing.apm.enabled",
-        "tracing.apm.names.exclude",
-        "tracing.apm.names.include",
-        "tracing.apm.sanitize_field_names",
-    ),
-    ("opensearch", "2.19.4"): (
-        "client.transport.ignore_cluster_name",
-        "client.transport.nodes_sampler_interval",
-        "client.transport.ping_timeout",
-        "client.transport.sniff",
-        "discovery.zen.bwc_ping_timeout",
-        "discovery.zen.commit_timeout",
-        "discovery.zen.fd.connect_on_network_disconnect",
-        "discovery.zen.fd.ping_interval",
-        "discovery.zen.fd.ping_retries",
-        "discovery.zen.fd.ping_timeout",
-        "discovery.zen.fd.register_connection_listener",
-        "discovery.zen.join_retry_attempts",
-        "discovery.zen.join_retry_delay",
-        "discovery.zen.join_timeout",
-        "discovery.zen.master_election.ignore_non_master_pings",
-        "discovery.zen.master_election.wait_for_joins_timeout",
-        "discovery.zen.max_pings_from_another_master",
-        "discovery.zen.minimum_master_nodes",
-        "discovery.zen.no_master_block",
-        "discovery.zen.ping_timeout",
-        "discovery.zen.publish.max_pending_cluster_states",
-        "discovery.zen.publish_diff.enable",
-        "discovery.zen.publish_timeout",
-        "discovery.zen.send_leave_request",
-        "discovery.zen.unsafe_rolling_upgrades_enabled",
-        "indices.breaker.accounting.limit",
-        "indices.breaker.accounting.overhead",
-        "search.remote.connect",
-        "search.remote.connections_per_cluster",
-        "search.remote.initial_connect_timeout",
-        "search.remote.node.attr",
-    ),
-    ("opensearch", "3.4.0"): (
-        "cluster.service.slow_master_task_logging_threshold",
-        "compatibility.override_main_response_version",
-        "gateway.expected_master_nodes",
-        "gateway.expected_nodes",
-        "gateway.recover_after_master_nodes",
-        "gateway.recover_after_nodes",
-        "index.store.hybrid.mmap.extensions",
-        "opensearch.experimental.feature.composite_index.star_tree.enabled",
-        "opensearch.experimental.feature.pluggable.caching.enabled",
-        "opensearch.experimental.feature.read.write.split.enabled",
-        "opensearch.experimental.feature.tiered_remote_index.enabled",
-        "thread_pool.index_searcher.auto_queue_frame_size",
-        "thread_pool.index_searcher.max_queue_size",
-        "thread_pool.index_searcher.min_queue_size",
-        "thread_pool.index_searcher.target_response_time",
-        "thread_pool.search.auto_queue_frame_size",
-        "thread_pool.search.max_queue_size",
-        "thread_pool.search.min_queue_size",
-        "thread_pool.search.target_response_time",
-        "thread_pool.search_throttled.auto_queue_frame_size",
-        "thread_pool.search_throttled.max_queue_size",
-        "thread_pool.search_throttled.min_queue_size",
-        "thread_pool.search_throttled.target_response_time",
-        "wlm.query_group.duress_streak",
-        "wlm.query_group.enforcement_interval",
-        "wlm.query_group.mode",
-        "wlm.query_group.node.cpu_cancellation_threshold",
-        "wlm.query_group.node.cpu_rejection_threshold",
-        "wlm.query_group.node.memory_cancellation_threshold",
-        "wlm.query_group.node.memory_rejection_threshold",
-    ),
-}
+import json
+from pathlib import Path
+
+from shardlift.model import EngineKind, Version
+
+_RECORDED = json.loads((Path(__file__).parent / "data" / "settings.json").read_text("utf-8"))
+_FORK = Version(7, 10, 2)
+
+# By release, in the order of upgrades: what a node lists although its file does not have it.
+ADDS: dict[str, list[str]] = _RECORDED["adds"]
+
+
+def release(reference: str) -> tuple[EngineKind, Version]:
+    engine, version = reference.split(":")
+    return EngineKind(engine), Version.parse(version)
+
+
+def _of(reference: str, part: str) -> set[str]:
+    found = (names for releases, names in _RECORDED[part].items() if reference in releases.split())
+    return {name.replace("*", "x") for names in found for name in names}
+
+
+def known(reference: str) -> set[str]:
+    """Return what a node accepts, and what X-Pack declares for the modules that the node lacked."""
+    return _of(reference, "knows") | _of(reference, "declares")
+
+
+def gone(reference: str) -> set[str]:
+    """Return the settings of earlier releases that this one does not know."""
+    engine, version = release(reference)
+
+    def precedes(other: tuple[EngineKind, Version]) -> bool:
+        return other[1] < version if other[0] is engine else engine is EngineKind.OPENSEARCH and other[1] <= _FORK
+
+    return {name for other in ADDS if precedes(release(other)) for name in known(other)} - known(reference)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
+from itertools import pairwise
 
 import pytest
 
 from shardlift.hosts.translate import Release, role_words, translate_created
 from shardlift.model import EngineKind, Version
-from tests.removed_settings import GONE
+from shardlift.releases.removed_settings import removed_in
+from tests.removed_settings import ADDS, gone
 
 ES, OS = EngineKind.ELASTICSEARCH, EngineKind.OPENSEARCH
 
@@ -115,10 +117,13 @@ def test_roles_of_elasticsearch_that_opensearch_does_not_have() -> None:
     assert role_words(("cluster_manager",), release(ES, "7.10.2")) == ("master",)
 
 
-@pytest.mark.parametrize(("engine", "version"), GONE)
-def test_settings_that_an_engine_has_forgotten_are_renamed_or_removed_with_a_note(engine: str, version: str) -> None:
-    target, forgotten = release(EngineKind(engine), version), set(GONE[engine, version])
-    for name in forgotten:
+@pytest.mark.parametrize(("before", "reference"), list(pairwise(ADDS)))
+def test_settings_that_an_engine_has_forgotten_are_renamed_or_removed_with_a_note(before: str, reference: str) -> None:
+    engine, version = reference.split(":")
+    target, forgotten = release(EngineKind(engine), version), gone(reference)
+    for name in forgotten - (gone(before) if before.startswith(engine) else set()):
+        if (removed := removed_in(name, target.engine, target.version)) is not None and removed.decide:
+            continue  # test_removed_settings.py has those
         text, notes = created(f"{name}: true\nnode.name: n1\n", target)
         kept = [line for line in text.splitlines() if line != "node.name: n1"]
         assert len(kept) <= 1, name

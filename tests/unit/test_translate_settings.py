@@ -13,7 +13,7 @@ from shardlift.hosts.change import Change
 from shardlift.hosts.translate import Release, translate_settings
 from shardlift.hosts.yaml_settings import SettingsFile
 from shardlift.model import EngineKind, Version
-from tests.removed_settings import GONE
+from tests.removed_settings import gone
 
 DEFAULTS = Path(__file__).parent.parent / "data" / "config"
 
@@ -145,13 +145,16 @@ def test_opensearch_still_accepts_old_names_of_roles_and_initial_masters() -> No
     assert for_os_3(text).content.decode() == text
 
 
-@pytest.mark.parametrize("name", GONE["opensearch", "3.4.0"])
+GONE = gone("opensearch:3.4.0") - gone("opensearch:2.19.6")
+
+
+@pytest.mark.parametrize("name", sorted(GONE))
 def test_no_setting_that_opensearch_3_has_forgotten_remains(name: str) -> None:
     """Trap 4, for each setting, in both forms."""
     section, _, key = name.rpartition(".")
     for text in (f"a: 1\n{name}: 7\n", f"a: 1\n{section}:\n  {key}: 7\n"):
         change = for_os_3(text)
-        assert not SettingsFile(change.content, "new").settings.keys() & {*GONE["opensearch", "3.4.0"], section}
+        assert not SettingsFile(change.content, "new").settings.keys() & {*GONE, section}
         assert len(change.notes) == 1
         assert name in change.notes[0]
 

@@ -184,7 +184,7 @@ def _rename(
         if removed.decide:
             raise DriverError(
                 f"{target} refuses {name}, and Shardlift does not remove it: {removed.why}",
-                remedy=f"{removed.instead}; if the present version refuses that, upgrade with --by-hand",
+                remedy=removed.instead,
             )
         new = None if removed.new is None else removed.renamed(name)
         if new is None:

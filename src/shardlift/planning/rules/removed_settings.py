@@ -137,7 +137,7 @@ def _removed_from_files(rule_input: RuleInput, ready: Readiness) -> Iterator[Fin
         if removed.automatic or not (stops or (rule_input.operated and ready.deprecations is None)):
             continue
         if stops:
-            remedy = f"{removed.instead}; if the present version refuses that, upgrade with --by-hand"
+            remedy = str(removed.instead)
         elif removed.new is not None:
             remedy = f"rename it to {removed.renamed(key)} in {file} before you start the new version"
         else:

@@ -1,0 +1,73 @@
+"""A real node starts with the translation of a file that has the settings which only the older release knows."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Awaitable, Callable, Mapping
+
+import httpx
+import pytest
+
+from shardlift.hosts.translate import Release, translate_settings
+from shardlift.hosts.yaml_settings import SettingsFile
+from shardlift.images.catalogue import Catalogue
+from shardlift.releases.removed_settings import removed_in
+from tests.engine.cluster import RealCluster, real_cluster, shared_images
+
+# Old name, value, new name.
+Renames = tuple[tuple[str, str, str], ...]
+_BLOCK: Renames = (("discovery.zen.no_master_block", "all", "cluster.no_master_block"),)
+_HOPS: dict[tuple[str, str], Renames] = {
+    ("elasticsearch:7.17.29", "elasticsearch:8.19.21"): (
+        *_BLOCK,
+        ("discovery.zen.ping.unicast.hosts.resolve_timeout", "7s", "discovery.seed_resolver.timeout"),
+        ("discovery.zen.ping.unicast.concurrent_connects", "3", "discovery.seed_resolver.max_concurrent_resolvers"),
+        ("transport.profiles.default.tcp_no_delay", "true", "transport.profiles.default.tcp.no_delay"),
+    ),
+    ("opensearch:1.3.20", "opensearch:2.19.4"): _BLOCK,
+}
+_SECURITY = "xpack.security.enabled"
+
+
+def with_lines(settings: Mapping[str, str]) -> Callable[[RealCluster], Awaitable[None]]:
+    async def boot(real: RealCluster) -> None:
+        await real.create()
+        file = real.yml(real.nodes[0])
+        own = SettingsFile(file.read_bytes(), "own").settings
+        file.write_text(file.read_text() + lines({key: value for key, value in settings.items() if key not in own}))
+        await real.start_first(*real.nodes)
+
+    return boot
+
+
+def lines(settings: Mapping[str, str]) -> str:
+    return "".join(f"{key}: {json.dumps(value)}\n" for key, value in settings.items())
+
+
+async def get(real: RealCluster, path: str) -> dict:
+    async with httpx.AsyncClient(base_url=real.nodes[0].url, timeout=60, trust_env=False) as node:
+        return (await node.get(path)).raise_for_status().json()
+
+
+@pytest.mark.parametrize(("old", "new"), _HOPS)
+async def test_the_new_release_starts_and_keeps_what_has_a_new_name(old: str, new: str) -> None:
+    source, target = (Release(one.engine, one.version) for one in map(Catalogue(shared_images()).find, (old, new)))
+    written = {name: value for name, value, _ in _HOPS[old, new]}
+    if not source.is_opensearch:
+        written |= {"xpack.monitoring.enabled": "true", _SECURITY: "false"}
+    async with real_cluster(old, count=1, boot=with_lines(written)) as real:
+        defaults = (await get(real, "/_cluster/settings?include_defaults=true&flat_settings=true"))["defaults"]
+    gone = {
+        name: value
+        for name, value in defaults.items()
+        if (removed := removed_in(name, target.engine, target.version)) and removed.new is None and value
+    }
+    assert len(gone) > 20, gone
+    change = translate_settings(lines(gone | written).encode(), source, target)
+    translated = {name: ",".join(one.words) for name, one in SettingsFile(change.content, "new").settings.items()}
+    async with real_cluster(new, count=1, boot=with_lines(translated)) as real:
+        (node,) = (await get(real, "/_nodes/settings?flat_settings=true"))["nodes"].values()
+    assert {name: node["settings"].get(name) for _, _, name in _HOPS[old, new]} == {
+        name: value for _, value, name in _HOPS[old, new]
+    }
+    assert all(any(name in note for note in change.notes) for name in (gone | written).keys() - {_SECURITY})

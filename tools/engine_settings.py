@@ -1,0 +1,157 @@
+"""Find out which settings each release knows: `PYTHONPATH=. engine_settings.py` writes tests/data/settings.json.
+
+It reads the names that the engine's jars declare, X-Pack's included, and asks one real node of each line about all
+names of that release and of the earlier ones. `tests/unit/test_removed_settings.py` then compares the answers with
+`releases/removed_settings.toml`. It needs a JDK. The answers of a release stay in
+`.cache/settings`, so a second run asks only new releases.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import subprocess
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping
+from pathlib import Path
+from typing import TypeVar
+
+import httpx
+from jgo.maven import MavenContext
+from tests.engine.cluster import real_cluster, shared_images
+
+from shardlift.hosts import jvm
+from shardlift.hosts.translate import BOOTSTRAP
+from shardlift.hosts.yaml_settings import SettingsFile
+from shardlift.images.catalogue import Catalogue
+from shardlift.images.store import ImageStore
+from shardlift.model import EngineKind, Image, Version
+from shardlift.settings import load_settings
+
+ROOT = Path(__file__).parents[1]
+_CACHE = ROOT / ".cache" / "settings"
+_RESULT = ROOT / "tests" / "data" / "settings.json"
+_FORK = Version(7, 10, 2)  # the last release of Elasticsearch from which a node can go to OpenSearch
+
+_X_PACK_NEEDS = (
+    ("org.apache.httpcomponents", "httpclient", "4.5.14"),
+    ("org.apache.httpcomponents", "httpcore", "4.4.16"),
+    ("com.unboundid", "unboundid-ldapsdk", "4.0.8"),
+)
+# X-Pack's core declares these for modules that the archives lack, so their nodes refuse them.
+_X_PACK = ("xpack.", "ccr.", "slm.", "index.lifecycle.", "indices.lifecycle.", "async_search.")
+
+T = TypeVar("T")
+
+
+def releases() -> list[Image]:
+    """Return the newest release of each line in the catalogue, in the order of upgrades."""
+    images = sorted(Catalogue(shared_images()).all(), key=lambda image: (image.engine, image.version))
+    return list({(image.engine, image.version.major, image.version.minor): image for image in images}.values())
+
+
+def precedes(earlier: Image, later: Image) -> bool:
+    if earlier.engine is later.engine:
+        return earlier.version < later.version
+    return later.engine is EngineKind.OPENSEARCH and earlier.version <= _FORK
+
+
+def declared(image: Image) -> dict[str, int]:
+    """Return the names in the jars of this release. `*` stands for a part that the operator chooses.
+
+    Each has the major version from which only old indices may have the setting, or 0.
+    """
+    store = ImageStore(shared_images())
+    store.pull(image)
+    home = store.unpack(image)
+    jars = [*sorted(home.glob("lib/*.jar")), *sorted(home.glob("modules/*/*.jar"))]
+    if image.engine is EngineKind.ELASTICSEARCH and not (home / "modules" / "x-pack-core").exists():
+        maven = MavenContext(repo_cache=_CACHE / "maven")
+        parts = (("org.elasticsearch.plugin", "x-pack-core", str(image.version)), *_X_PACK_NEEDS)
+        jars += [maven.project(group, name).at_version(at).artifact().resolve() for group, name, at in parts]
+    kits = [one for one in jvm.find(load_settings()) if "jdk.compiler" in one.modules]
+    java = max(kits, key=lambda one: one.feature).home / "bin" / "java"
+    words = [
+        str(one) for one in (java, "-XX:TieredStopAtLevel=1", ROOT / "tools/SettingNames.java", image.engine, *jars)
+    ]
+    lines = subprocess.run(words, check=True, capture_output=True, text=True, cwd=_CACHE).stdout.splitlines()
+    print(*(f"{image.reference}: {line}\n" for line in lines if line.startswith("unread ")), sep="", end="")
+    rows = ((*line.split()[1:], "0") for line in lines if line.startswith(("setting ", "removed ")))
+    return {f"{name}*" if name.endswith(".") else name: int(major) for name, major, *_ in rows}
+
+
+def knows(node: httpx.Client, name: str) -> bool:
+    """Return whether the node knows the setting. It may well refuse the value, or to change it while it runs."""
+    key = name.replace("*", "x")
+    if name.startswith("index."):
+        answer = node.put("/_template/asked", json={"index_patterns": ["asked"], "settings": {key: "1"}})
+        return "unknown setting" not in answer.text
+    return "not recognized" not in node.put("/_cluster/settings", json={"transient": {key: None}}).text
+
+
+def answers_of(url: str, given: Iterable[str], names: set[str]) -> dict[str, list[str]]:
+    """Return the names that the node `knows`, and the settings that it `adds` to the `given` ones."""
+    with httpx.Client(base_url=url, timeout=120, trust_env=False) as node:
+        (own,) = node.get("/_nodes/settings?flat_settings=true").json()["nodes"].values()
+        listed = node.get("/_cluster/settings?include_defaults=true&flat_settings=true").json()["defaults"]
+        # The list also has the values of this node, such as node.attr.zone. Of those we have the pattern.
+        listed = {name for name in listed if name in names or name not in own["settings"]}
+        known = listed | {name for name in names - listed if knows(node, name)}
+    return {"knows": sorted(known), "adds": sorted(own["settings"].keys() - set(given))}
+
+
+async def ask(image: Image, names: set[str]) -> dict[str, list[str]]:
+    async with real_cluster(image.reference, count=1) as cluster:
+        (node,) = cluster.nodes
+        given = SettingsFile(cluster.yml(node).read_bytes(), "file").settings
+        return await asyncio.to_thread(answers_of, node.url, given, names)
+
+
+def kept(name: str, find: Callable[[], T]) -> T:
+    file = _CACHE / f"{name}.json"
+    if not file.exists():
+        file.write_text(json.dumps(find()))
+    found: T = json.loads(file.read_text())
+    return found
+
+
+def grouped(names: Mapping[Image, Iterable[str]]) -> dict[str, list[str]]:
+    """Return the names under the list of the releases that have them, which is far shorter."""
+    releases_of: dict[str, list[str]] = defaultdict(list)
+    for image, own in names.items():
+        for name in own:
+            releases_of[name].append(image.reference)
+    groups: dict[str, list[str]] = defaultdict(list)
+    for name in sorted(releases_of):
+        groups[" ".join(releases_of[name])].append(name)
+    return groups
+
+
+def examine(image: Image, earlier: set[str]) -> tuple[set[str], set[str], dict[str, list[str]]]:
+    file = f"{image.engine}-{image.version}"
+    found = kept(f"{file}-declared", lambda: declared(image))
+    names = set(found)
+    retired = {name for name, major in found.items() if 0 < major <= image.version.major}
+    return names, retired, kept(file, lambda: asyncio.run(ask(image, names | earlier)))
+
+
+def main() -> None:
+    _CACHE.mkdir(parents=True, exist_ok=True)
+    known: dict[Image, set[str]] = {}
+    unasked: dict[Image, set[str]] = {}
+    added: dict[str, list[str]] = {}
+    for image in releases():
+        earlier = {name for one in known if precedes(one, image) for name in known[one] | unasked[one]}
+        names, retired, answers = examine(image, earlier)
+        known[image] = set(answers["knows"]) - retired
+        added[image.reference] = sorted(set(answers["adds"]) - BOOTSTRAP)  # the first start got it as an option
+        unasked[image] = {name for name in names - known[image] - retired if name.startswith(_X_PACK)}
+        if "xpack.security.enabled" in known[image]:  # the archive has the realms, so the node's answer counts
+            unasked[image] = {name for name in unasked[image] if not name.startswith("xpack.security.authc.realms.")}
+        print(f"{image.reference} knows {len(known[image])} settings, and declares {len(unasked[image])}", flush=True)
+    result = {"adds": added, "knows": grouped(known), "declares": grouped(unasked)}
+    _RESULT.write_text(json.dumps(result, indent=1) + "\n")
+
+
+if __name__ == "__main__":
+    main()
