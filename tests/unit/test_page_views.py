@@ -118,6 +118,21 @@ def test_a_command_for_a_host_stands_once_and_whole() -> None:
     assert plain(lead(away).headline) == "books waits until data-1 is back"
 
 
+def test_a_canary_is_in_no_hurry_unless_replicas_are_missing() -> None:
+    one = standing(SubStep.CLUSTER_REJOIN)
+    nodes = tuple((replace(node, canary=node.name == ONE),) for node in one.task.plan.nodes)
+    one = replace(one, task=replace(one.task, plan=replace(one.task.plan, batches=nodes)))
+
+    def waits(**evidence: str):
+        asked = Wait(WaitKind.APPROVAL, "approval", {"task_id": "t", **evidence})
+        return lead(with_row(one, SubStep.CLUSTER_REJOIN, progress=asked.as_progress()))
+
+    assert plain(waits().facts[0].why) == "There is no hurry"
+    found = waits(missing_replicas="2 replicas are unassigned")
+    assert plain(found.facts[0].why) == "Soon, because replicas are missing"
+    assert "2 replicas are unassigned" in found.detail
+
+
 def test_a_node_is_down_only_if_nothing_explains_it() -> None:
     assert standing(8, there=(TWO, THREE)).down == (), "the task has stopped it"
     assert standing(8, there=(TWO,)).down == (THREE,)

@@ -63,6 +63,7 @@ def restart(*versions: str) -> RuleInput:
 
 TWO_SHARDS = tuple(copy(name, primary=name == A, shard=shard) for shard in (0, 1) for name in (A, B))
 AT_ADDRESSES = tuple(member(name, address=f"10.0.0.{at}:9300") for at, name in enumerate(NAMES, 1))
+TWO_ZONES = (member(A), member(B), member(C, attributes={"zone": "zone-b"}))
 REFUSED = {
     "a pin": (asked({f"{OWN}require._name": A}), "filter", f'{{"{OWN}require._name": null}}'),
     "a pin, evacuated": (asked({f"{OWN}require._name": A}, strategy=Strategy.DRAIN), "filter", "PUT books/_settings"),
@@ -101,6 +102,11 @@ REFUSED = {
         "_tier_preference",
     ),
     "an attribute that no node has": (asked(shared={AWARE_OF: "rack"}), "awareness", "another value of rack"),
+    "two copies in a zone that may have one": (
+        asked({f"{OWN}exclude._name": C}, {AWARE_OF: "zone"}, nodes=TWO_ZONES),
+        "awareness",
+        "another value of zone",
+    ),
     "an index that was disabled meanwhile": (
         asked({f"{OWN}enable": "primaries"}, node=CLUSTER.node(A)),
         "enable",
@@ -132,6 +138,7 @@ ACCEPTED = {
     "a filter that both nodes match": asked({f"{OWN}include._name": f"{A},{B}"}),
     "ids that stay": asked({f"{OWN}include._id": f"id-{A},id-{B}"}),
     "another node takes the replica": asked({f"{OWN}exclude._name": B}),
+    "another zone takes the replica": asked(shared={AWARE_OF: "zone"}, nodes=TWO_ZONES),
     "a last copy is forced back": asked({f"{OWN}require._name": "nobody"}, shards=EVERYWHERE[:1]),
     "a limit that is just reached": asked({f"{OWN}total_shards_per_node": "2"}, shards=TWO_SHARDS),
     "an index that shrinks by itself": asked(

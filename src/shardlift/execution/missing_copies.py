@@ -17,6 +17,8 @@ from shardlift.printed import request
 from shardlift.readable import some
 
 _RETRY_S = 60.0
+# The engine has a place for the copy, or still looks for one. Nobody has to do anything.
+_PASSING = frozenset({"yes", "throttled", "awaiting_info"})
 
 
 class Unassigned:
@@ -48,6 +50,9 @@ class Unassigned:
         return said
 
     def _reason(self, seen: Observation, told: Explanation) -> str:
+        if told.can_move in _PASSING:
+            self.remedy = None
+            return f" (not yet; the engine says {told.can_move})"
         objection = _objection(told, self._ctx.node.name)
         if objection is None:
             return f" (the engine says {told.can_move})"
@@ -69,8 +74,8 @@ def _objection(told: Explanation, node: str) -> Decision | None:
     return min(against, key=lambda one: (one.node in taken, one.node != node), default=None)
 
 
-async def canary_copies(ctx: StepContext) -> str:
-    """Say which shards the canary has, and which replicas the cluster misses. Raises EngineError.
+async def canary_copies(ctx: StepContext) -> tuple[str, str]:
+    """Say which shards the canary has, and which replicas the cluster misses, if any. Raises EngineError.
 
     If someone started the canary while its task had failed, it may have taken shards.
     """
@@ -81,10 +86,10 @@ async def canary_copies(ctx: StepContext) -> str:
         said = f"and takes no more shards until then; it took {held} when someone started it after the task had failed"
     missing = [copy.group for copy in shards if copy.node is None and not copy.primary]
     if not missing:
-        return said
+        return said, ""
     started = Counter(copy.group for copy in shards if copy.serving)
     single = sum(started[group] == 1 for group in set(missing))
-    return (
-        f"{said}; {len(missing)} replicas are unassigned meanwhile ({some(shard_names(set(missing)))}), and {single} "
+    return said, (
+        f"{len(missing)} replicas are unassigned meanwhile ({some(shard_names(set(missing)))}), and {single} "
         "shards have only one copy"
     )

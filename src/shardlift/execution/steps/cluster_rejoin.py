@@ -80,7 +80,7 @@ async def _approved(ctx: StepContext, member: NodeSeen) -> None:
     This wait has no limit. The cluster misses only replicas that no other node takes, and the wait names them. If
     someone removes the exclusion of the node in the meantime, Shardlift restores it.
     """
-    reported, copies, look_at_s = "", "and takes no shards until then", -math.inf
+    reported, copies, missing, look_at_s = "", "and takes no shards until then", "", -math.inf
     async for _ in ctx.rounds(math.inf):
         control = await ctx.control()
         if control.approved or control.aborting:
@@ -94,11 +94,13 @@ async def _approved(ctx: StepContext, member: NodeSeen) -> None:
         if (begun_s := ctx.clock.elapsed_s()) < look_at_s:
             continue
         with suppress(EngineError):
-            copies = await canary_copies(ctx)
+            copies, missing = await canary_copies(ctx)
         look_at_s = begun_s + max(_CANARY_LOOK_S, READING_REST * (ctx.clock.elapsed_s() - begun_s))
         reason = f"approval; the canary is back as {member.engine} {member.version}, {copies}"
+        reason += f"; {missing}" if missing else ""
         if reason != reported:
-            await ctx.report(Wait(WaitKind.APPROVAL, reason, {"task_id": ctx.task_id}).as_progress())
+            evidence = {"task_id": ctx.task_id} | ({"missing_replicas": missing} if missing else {})
+            await ctx.report(Wait(WaitKind.APPROVAL, reason, evidence).as_progress())
             reported = reason
 
 

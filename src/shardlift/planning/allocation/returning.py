@@ -8,10 +8,11 @@ engine forces onto its node (PrimaryShardAllocator).
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 
-from shardlift.model import Decision, Version
+from shardlift.model import ClusterSettings, Decision, Observation, Version
 from shardlift.model.disk import free_at_high
 from shardlift.planning.allocation.deciders import (
     Decider,
@@ -24,7 +25,7 @@ from shardlift.planning.allocation.deciders import (
     shards_limit,
     suits,
 )
-from shardlift.planning.allocation.state import Copy, Kin, Place, State
+from shardlift.planning.allocation.state import Copy, Kin, Place, Release, State, build_state
 
 # From here on, Elasticsearch is known to take the size of a replica from its primary (ExpectedShardSizeEstimator).
 _SIZE_OF_PRIMARY = Version(8, 19, 0)
@@ -53,21 +54,80 @@ class Homeless:
     objection: Decision
 
 
-def homeless(state: State, comebacks: Iterable[Comeback], unasked: Collection[str] = ()) -> Iterator[Homeless]:
-    """Stop and return the nodes one after the other, and yield the copies that stay unassigned. Changes `state`.
+def homeless(
+    seen: Observation,
+    settings: ClusterSettings,
+    target: Release,
+    comebacks: Iterable[Comeback],
+    unasked: Collection[str] = (),
+) -> Iterator[Homeless]:
+    """Stop and return the nodes one after the other, and yield the copies that stay unassigned.
 
-    `unasked`: names of deciders to leave out.
+    `settings`: those in force after a stop. `target`: the release that nodes return with. `unasked`: names of deciders
+    to leave out.
     """
-    present = [one for one in comebacks if one.name in state.places and state.places[one.name].present]
+    present = [one for one in comebacks if one.name in seen.members]
+    bare = build_state(replace(seen, settings=settings, shards=()), (), target)
     deciders: dict[str, Decider] = {"enable": _enable, "shards_limit": shards_limit}
     # While nodes change zones or versions, a replica may have to wait for a later node.
-    if state.attributes and not any(one.zone for one in present):
+    if bare.attributes and not any(one.zone for one in present):
         deciders["awareness"] = awareness
-    if all(state.places[one.name].rank >= state.target_rank for one in present):
+    if len({node.release for node in seen.nodes}) > 1 and all(
+        seen.members[one.name].release >= target for one in present
+    ):
         deciders["node_version"] = node_version
-    walk = _Walk(state, {name: decide for name, decide in deciders.items() if name not in unasked})
+    deciders = {name: decide for name, decide in deciders.items() if name not in unasked}
+    if not _in_doubt(bare, seen, present, deciders):
+        return
+    walk = _Walk(build_state(replace(seen, settings=settings), (), target), deciders)
     for comeback in present:
         yield from walk.stop_and_return(comeback)
+
+
+def _in_doubt(bare: State, seen: Observation, comebacks: list[Comeback], asked: Collection[str]) -> bool:
+    """Whether any copy might be refused by its own node. The walk takes seconds for a large cluster, and this does not.
+
+    `bare`: the state without copies.
+    """
+    if seen.health.relocating or "node_version" in asked or ("awareness" in asked and _crowded(bare, seen)):
+        return True
+    for comeback in comebacks:
+        place, copies = bare.places[comeback.name], seen.copies_on(comeback.name)
+        _change(bare, place, comeback)
+        counts = Counter(copy.index for copy in copies)
+        if 0 < bare.node_limit < len(copies) or not counts.keys() <= bare.indices.keys():
+            return True
+        indices = [bare.indices[name] for name in counts]
+        if any(0 < one.limit < counts[one.name] or (one.enable != "all" and "enable" in asked) for one in indices):
+            return True
+        if any(_unsuited(bare, kin, place) for kin in {one.kin for one in indices}):
+            return True
+        free = None if place.total_bytes is None else free_at_high(bare.settings, place.total_bytes)
+        largest = max((copy.size_bytes or 0 for copy in copies), default=0)
+        if free is not None and place.used_bytes + largest + free > (place.total_bytes or 0):
+            return True
+    return False
+
+
+def _crowded(bare: State, seen: Observation) -> bool:
+    """Whether a copy is on a node without an awareness attribute, or a zone has more copies than it may take."""
+    where = {name: place.location for name, place in bare.places.items()}
+    spreads = {tuple([where.get(copy.node or "") for copy in group]) for group in seen.groups.values()}
+    for spread in spreads:
+        for at, zones in enumerate(bare.zones):
+            held = Counter(location[at] for location in spread if location is not None)
+            if None in held or max(held.values(), default=0) > -(-len(spread) // max(zones, 1)):
+                return True
+    return False
+
+
+def _change(state: State, place: Place, comeback: Comeback) -> None:
+    if comeback.zone:
+        state.relocate(place, comeback.zone)
+    if comeback.address:
+        place.address = f"{comeback.address}:{place.address.rpartition(':')[2]}"
+    if comeback.wiped:
+        place.id = ""
 
 
 def _enable(state: State, copy: Copy, _place: Place) -> str | None:
@@ -86,7 +146,9 @@ class _Walk:
         above = place.most_bytes is not None and place.used_bytes > place.most_bytes
         used_bytes = None if comeback.emptied or comeback.wiped or above else place.used_bytes
         last, replicas = self._stop(place)
-        self._change(place, comeback)
+        _change(state, place, comeback)
+        if comeback.zone or comeback.address or comeback.wiped:
+            self._suited.clear()
         unsuited = {kin: _unsuited(state, kin, place) for kin in {copy.group.index.kin for copy in replicas}}
         for copy in replicas:
             objection = unsuited[copy.group.index.kin] or self._objection(copy, place, used_bytes)
@@ -111,16 +173,6 @@ class _Walk:
             self._state.put(copy, None)
         place.open = was_open
         return last, replicas
-
-    def _change(self, place: Place, comeback: Comeback) -> None:
-        if comeback.zone:
-            self._state.relocate(place, comeback.zone)
-        if comeback.address:
-            place.address = f"{comeback.address}:{place.address.rpartition(':')[2]}"
-        if comeback.wiped:
-            place.id = ""
-        if comeback.zone or comeback.address or comeback.wiped:
-            self._suited.clear()
 
     def _elsewhere(self, copy: Copy, own: Place) -> Place | None:
         state, kin = self._state, copy.group.index.kin

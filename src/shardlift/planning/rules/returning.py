@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import replace
 from itertools import islice
 
 from shardlift.model import ALLOCATION_ENABLE, AWARE_OF, ClusterSettings, EngineKind, Finding, Severity
 from shardlift.planning.allocation.limits import words
 from shardlift.planning.allocation.returning import Comeback, Homeless, homeless
-from shardlift.planning.allocation.state import build_state
 from shardlift.planning.remedies import remedy
 from shardlift.planning.rules.leftovers import foreign_excludes
 from shardlift.planning.rules.placement import zones_present
@@ -54,15 +52,14 @@ def copies_can_return(rule_input: RuleInput) -> Iterator[Finding]:
 
 def homeless_copies(rule_input: RuleInput) -> list[Homeless]:
     """Return the first copies that would stay unassigned. Before a task, other rules report some of the causes."""
-    image = rule_input.image
-    seen = replace(rule_input.seen, settings=_afterwards(rule_input))
-    state = build_state(seen, (), (image.engine is EngineKind.OPENSEARCH, image.version))
+    target = rule_input.image.engine is EngineKind.OPENSEARCH, rule_input.image.version
     unasked = []
     if rule_input.node is None:
         unasked.append("enable")  # see `allocation_enabled`
         if any(finding.severity is Severity.BLOCK for finding in zones_present(rule_input)):
             unasked.append("awareness")
-    return list(islice(homeless(state, _comebacks(rule_input), unasked), _COPIES_MAX))
+    found = homeless(rule_input.seen, _afterwards(rule_input), target, _comebacks(rule_input), unasked)
+    return list(islice(found, _COPIES_MAX))
 
 
 def way_to_return(rule_input: RuleInput, index: str, decider: str, node: str) -> str | None:

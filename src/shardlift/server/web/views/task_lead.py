@@ -257,7 +257,11 @@ class _Teller:
         approve = self._button(f"Approve {standing.names.short(node)}", "approve", main=True)
         third = self._after("After the approval", then)
         headline = text("{} waits for {}: {}", self._name, self._you, ask)
-        return self._lead(headline, detail, third, approve, act="Yes", why="There is no hurry")
+        missing = "" if self.task.waits is None else str(self.task.waits.evidence.get("missing_replicas", ""))
+        if missing:
+            detail = text("{} {}", detail, sentence(missing))
+        why = "Soon, because replicas are missing" if missing else "There is no hurry"
+        return self._lead(headline, detail, third, approve, act="Yes", why=why)
 
     def by_hand(self) -> Lead:
         waits, names = self.task.waits, self.standing.names
