@@ -2,7 +2,7 @@
 
 Each cluster had: `books` (2 shards, 1 replica, documents), `.dotted-x`, `shut` (closed), `lonely` (3 replicas, so two
 never find a place), `pinned` (must stay in zone z1), a snapshot of books and .dotted-x, two foreign settings. The sizes
-of copies come from `_cat/shards`; a test with real nodes reads them as Shardlift does now.
+of copies come from `_cat/shards`. Tests vary these answers; test_answers.py has those to the very requests of today.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import pytest
 from shardlift.engine import calls, explain, parse, snapshots
 from shardlift.engine.calls import Call
 from shardlift.engine.transport import error_reason
-from shardlift.model import CopyState, EngineKind, Health, ShardCopy, Version, VotingSeen
+from shardlift.model import CopyState, EngineKind, Health, ShardCopy, Version
 from shardlift.planning.safety import last_copies
 from tests.rest_cluster import filtered
 
@@ -127,15 +127,6 @@ def test_copies_and_sizes(cluster: str) -> None:
     assert len([copy for copy in copies if copy.index == "shut"]) == (2 if has_closed_copies else 0)
 
 
-def test_a_relocating_copy_names_its_target() -> None:
-    entry = {"index": "a.b", "shard": 3, "primary": False, "state": "RELOCATING", "node": "i1", "relocating_node": "i2"}
-    state = {
-        "nodes": {"i1": {"name": "n1"}, "i2": {"name": "n2"}},
-        "routing_table": {"indices": {"a.b": {"shards": {"3": [entry]}}}},
-    }
-    assert parse.copies(state) == (ShardCopy("a.b", 3, False, CopyState.RELOCATING, "n1", "n2"),)
-
-
 def test_an_imported_archive_counts_as_an_index_of_the_version_that_imported_it() -> None:
     settings = {"index.version.created": "5061699", "index.version.compatibility": "8190099"}
     body = {"settings": {**settings, "index.number_of_shards": "1", "index.number_of_replicas": "0"}, "state": "open"}
@@ -214,12 +205,6 @@ def test_settings_voting_and_snapshots(cluster: str) -> None:
     assert (parse.running_snapshots({}), snapshots.listed({})) == (0, {})
 
 
-def test_voting_exclusions_are_named() -> None:
-    found = {"last_committed_config": ["a"], "voting_config_exclusions": [{"node_id": "b", "node_name": "n2"}]}
-    seen = parse.voting({"metadata": {"cluster_coordination": found}})
-    assert seen == VotingSeen(frozenset({"a"}), frozenset({"n2"}))
-
-
 def test_settings_have_only_the_defaults_that_we_need() -> None:
     """Lists as 7 and later write them, and as 6.8 does; a filter may have dropped an empty layer."""
     defaults = {
@@ -239,31 +224,11 @@ def test_settings_have_only_the_defaults_that_we_need() -> None:
         parse.all_settings({"persistent": {}, "transient": {}})
 
 
-def test_running_work_omits_tasks_that_other_tasks_have_started() -> None:
-    whole = {"node": "n", "id": 1, "action": "indices:admin/forcemerge"}
-    part = {"node": "n", "id": 2, "action": "indices:admin/forcemerge[n]", "parent_task_id": "n:1"}
-    assert parse.running_work({"tasks": [part, whole]}) == ("indices:admin/forcemerge (task n:1)",)
-    assert parse.running_work({}) == ()
-    assert parse.running_work({"node_failures": [{"type": "failed_node_exception"}]}) is None
-
-
 def test_dangling_indices_are_named_once() -> None:
     found = [{"index_name": "b"}, {"index_name": "a"}, {"index_name": "b"}]
     assert parse.dangling({"_nodes": {"failed": 0}, "dangling_indices": found}) == ("a", "b")
     assert parse.dangling({}) == ()
     assert parse.dangling({"_nodes": {"failed": 1}, "dangling_indices": []}) is None
-
-
-@pytest.mark.parametrize(
-    "shutdowns",
-    [
-        {"nodes": {"i1": {"node_id": "i1", "type": "RESTART"}, "i2": {"node_id": "i2", "type": "REMOVE"}}},
-        [{"node_id": "i1"}, {"node_id": "i2"}],
-    ],
-)
-def test_announced_shutdowns(shutdowns: object) -> None:
-    assert parse.leaving({"metadata": {"node_shutdown": shutdowns}}) == {"i1", "i2"}
-    assert parse.leaving({}) == frozenset()
 
 
 def test_counters_that_only_grow() -> None:
@@ -332,18 +297,3 @@ def test_the_reason_of_an_error_ends_with_the_innermost_cause() -> None:
     assert error_reason({"error": "plain"}, "x") == "plain"
     assert error_reason("<html>", "<html>") == "<html>"
     assert len(error_reason({"error": "e" * 9000}, "")) == 500
-
-
-@pytest.mark.parametrize(
-    ("tasks", "paused", "working"),
-    [
-        (["xpack/ml/job", "xpack/ml/datafeed", "health-node"], {}, {"ml"}),
-        (["data_frame/transforms", "xpack/ml/job"], {"ml": {"upgrade_mode": True}}, {"transform"}),
-        (["health-node"], {}, set()),
-    ],
-)
-def test_jobs_work_unless_an_upgrade_mode_has_paused_them(tasks: list[str], paused: object, working: set[str]) -> None:
-    """The shapes are those of `PersistentTasksCustomMetadata`, `MlMetadata` and `TransformMetadata`."""
-    metadata = {"persistent_tasks": {"tasks": [{"task": {task: {"params": {}}}} for task in tasks]}, **paused}
-    assert parse.jobs({"metadata": metadata}) == working
-    assert parse.jobs({}) == frozenset()

@@ -1,0 +1,118 @@
+"""Finds the calls and the parsers in the source of `engine/`, so that a new one cannot be forgotten."""
+
+from __future__ import annotations
+
+import ast
+import importlib
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from functools import cache
+from pathlib import Path
+from types import FrameType
+
+import shardlift.engine
+from shardlift.engine.calls import Call
+
+FOLDER = Path(shardlift.engine.__file__).parent
+Function = ast.FunctionDef | ast.AsyncFunctionDef
+
+
+def _functions(node: ast.AST, prefix: str) -> Iterator[tuple[str, Function]]:
+    """Yield functions and methods. Inner functions count as a part of them."""
+    for child in ast.iter_child_nodes(node):
+        if isinstance(child, ast.ClassDef):
+            yield from _functions(child, f"{prefix}{child.name}.")
+        elif isinstance(child, Function):
+            yield prefix + child.name, child
+
+
+@cache
+def functions() -> dict[str, Function]:
+    """By names such as `parse.health` and `indices.RestIndices.count`."""
+    files = sorted(FOLDER.glob("*.py"))
+    return {name: one for file in files for name, one in _functions(ast.parse(file.read_text()), f"{file.stem}.")}
+
+
+def _called(function: Function) -> set[str]:
+    targets = (node.func for node in ast.walk(function) if isinstance(node, ast.Call))
+    return {getattr(target, "attr", None) or getattr(target, "id", "") for target in targets}
+
+
+def constants() -> dict[int, str]:
+    """Return the names of the calls that are constants, by their `id`."""
+    found = {}
+    for file in sorted(FOLDER.glob("*.py")):
+        values = vars(importlib.import_module(f"shardlift.engine.{file.stem}"))
+        for node in ast.parse(file.read_text()).body:
+            name = getattr(node.targets[0], "id", "") if isinstance(node, ast.Assign) else ""
+            if isinstance(values.get(name), Call):
+                found[id(values[name])] = f"{file.stem}.{name}"
+    return found
+
+
+@cache
+def all_calls() -> set[str]:
+    """Return the constants that are a call, and the functions that build one."""
+    return {*constants().values(), *(name for name, one in functions().items() if "Call" in _called(one))}
+
+
+def fields_of(function: Function) -> set[str]:
+    """Return the names that it looks up in JSON."""
+    found: list[ast.expr] = []
+    for node in ast.walk(function):
+        if isinstance(node, ast.Subscript) and isinstance(node.ctx, ast.Load):
+            found.append(node.slice)
+        elif isinstance(node, ast.Call) and getattr(node.func, "attr", "") == "get":
+            found += [] if ".headers." in ast.unparse(node.func) else node.args[:1]
+        elif isinstance(node, ast.Call) and getattr(node.func, "id", "") == "_at":
+            found += node.args[1:]
+    return {one.value for one in found if isinstance(one, ast.Constant) and isinstance(one.value, str)}
+
+
+@cache
+def parsers() -> dict[str, Function]:
+    """Return the functions that get the engine's JSON, or that look up names."""
+
+    def reads(function: Function) -> bool:
+        given = any("Json" in ast.unparse(one.annotation) for one in function.args.args if one.annotation)
+        return given or bool(fields_of(function))
+
+    return {name: one for name, one in functions().items() if reads(one)}
+
+
+@dataclass
+class Trace:
+    """`ran`: the functions of `engine/` that ran. `built`: each call that one has returned, with its name."""
+
+    ran: set[str] = field(default_factory=set)
+    built: list[tuple[Call, str]] = field(default_factory=list)
+
+    def name_of(self, call: Call, known: dict[int, str]) -> str:
+        """Return the name of a call that was sent. It may be a copy that accepts other statuses."""
+        if id(call) in known:
+            return known[id(call)]
+        return next(name for one, name in self.built if replace(one, answers=call.answers) == call)
+
+
+@contextmanager
+def traced() -> Iterator[Trace]:
+    """Watch this thread, and those that begin meanwhile."""
+    trace, folder = Trace(), str(FOLDER)
+
+    def note(frame: FrameType, event: str, value: object) -> None:
+        if event == "return" and (code := frame.f_code).co_filename.startswith(folder):
+            name = f"{Path(code.co_filename).stem}.{code.co_qualname}"
+            trace.ran.add(name)
+            if isinstance(value, Call):
+                trace.built.append((value, name))
+
+    sys.setprofile(note)
+    threading.setprofile(note)
+    try:
+        yield trace
+    finally:
+        sys.setprofile(None)
+        threading.setprofile(None)

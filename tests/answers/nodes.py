@@ -1,0 +1,85 @@
+"""Real clusters of two nodes for the scenes. They are secured, with the printed roles, if the test archive can be."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+
+from shardlift.engine.roles import role_of
+from shardlift.model import EngineKind
+from tests.answers.recording import ADMIN, READER, UPGRADER, Facts
+from tests.answers.stage import Running
+from tests.engine import secured
+from tests.engine.cluster import RealCluster, real_cluster
+from tests.engine.reindex_module import add_reindex
+
+SECURED = ("opensearch:2.19.4", "opensearch:3.4.0", "elasticsearch:7.17.29", "elasticsearch:8.19.21")
+PLAIN = ("opensearch:1.3.20", "elasticsearch:6.8.23", "elasticsearch:9.2.4")
+_WITH_REINDEX = ("opensearch:2.19.4", "elasticsearch:7.17.29")
+_LOGINS = {ADMIN: secured.ADMIN, READER: secured.LOGIN, UPGRADER: ("upgrader", "Another-horse-5")}
+# Without tombstones, the files of a deleted index are a dangling index.
+_SETTINGS = """
+cluster.indices.tombstones.size: 0
+cluster.routing.allocation.awareness.attributes: rack
+indices.recovery.max_bytes_per_sec: 50mb
+"""
+
+
+@asynccontextmanager
+async def running(reference: str) -> AsyncIterator[Running]:
+    async with (_secured if reference in SECURED else _plain)(reference) as found, found.client() as client:
+        master = (await client.get("_cat/master?h=node")).text.strip()
+        (other,) = set(found.urls) - {master}
+        (node,) = (await client.get("_nodes/_local/settings")).json()["nodes"].values()
+        facts = replace(found.facts, a=master, b=other, repositories=node["settings"]["path"]["repo"][0])
+        yield replace(found, facts=facts, urls={name: found.urls[name] for name in (master, other)})
+
+
+def _configure(file: Path, name: str, folder: Path) -> None:
+    text = file.read_text()
+    if "path.repo" not in text:
+        (folder / "snapshots").mkdir(exist_ok=True)
+        (folder / "snapshots").chmod(0o777)
+        text += f"path.repo: [{folder / 'snapshots'}]\n"
+    file.write_text(f"{text}node.attr.rack: rack-of-{name}{_SETTINGS}")
+
+
+@asynccontextmanager
+async def _plain(reference: str) -> AsyncIterator[Running]:
+    async def boot(cluster: RealCluster) -> None:
+        await cluster.create()
+        for node in cluster.nodes:
+            _configure(cluster.yml(node), node.name, cluster.home)
+        await cluster.start_first(*cluster.nodes)
+
+    async with real_cluster(reference, count=2, boot=boot) as cluster:
+        facts = Facts(reference, "", "", secured=False, reindex=False, repositories="", folder=str(cluster.home))
+        yield Running(facts, {node.name: node.url for node in cluster.nodes})
+
+
+@asynccontextmanager
+async def _secured(reference: str) -> AsyncIterator[Running]:
+    kind, reindex = EngineKind(reference.partition(":")[0]), reference in _WITH_REINDEX
+    (user, password), role = _LOGINS[UPGRADER], role_of(kind, upgrades=True)
+
+    def before_start(node: secured.SecuredNode) -> None:
+        config, engine = node.home / "config", node.home / "engine"
+        _configure(config / f"{kind}.yml", node.name, node.home.parent)
+        if reindex and not (engine / "modules" / "reindex").exists():
+            add_reindex(engine, reference)
+        if kind is EngineKind.ELASTICSEARCH:
+            for name, line in (("users", f"{user}:{secured.bcrypt(password)}"), ("users_roles", f"{user}:{user}")):
+                (config / name).write_text(f"{(config / name).read_text()}{line}\n")
+            (config / "roles.yml").write_text(f"shardlift: {json.dumps(role_of(kind))}\n{user}: {json.dumps(role)}\n")
+
+    with secured.secured_cluster(reference, count=2, before_start=before_start) as cluster:
+        if kind is EngineKind.OPENSEARCH:
+            api = "/_plugins/_security/api"
+            cluster.call("PUT", f"{api}/roles/{user}", role).raise_for_status()
+            login = {"password": password, "opendistro_security_roles": [user]}
+            cluster.call("PUT", f"{api}/internalusers/{user}", login).raise_for_status()
+        facts = Facts(reference, "", "", secured=True, reindex=reindex, repositories="", folder=str(cluster.folder))
+        yield Running(facts, {node.name: node.url for node in cluster.nodes}, _LOGINS, cluster.authority.file)

@@ -1,0 +1,42 @@
+"""Which calls the printed roles must allow: all but those that are named here."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from http import HTTPStatus
+
+from tests.answers.recording import ADMIN, Exchange
+
+# The calls that no printed role allows, by what needs them. docs/connect.md says so.
+BEYOND = {
+    "`snapshot create` and `snapshot delete`": {
+        "snapshots.add_repository_call",
+        "snapshots.delete_snapshot_call",
+        "snapshots.matching_call",
+        "snapshots.take_snapshot_call",
+    },
+    "`reindex`": {
+        *("calls.index", "calls.marked_indices", "calls.create_index", "calls.delete_index", "calls.update_aliases"),
+        *("calls.put_index_settings", "calls.block_writes", "calls.WRITE_TASKS", "calls.refresh", "calls.count"),
+        *("calls.reindex", "calls.REINDEX_TASKS", "calls.reindex_task", "calls.reindex_slices"),
+        *("calls.rethrottle", "calls.cancel_task"),
+        *("calls.first_page", "calls.next_page", "calls.create_documents"),
+        *("calls.data_stream", "calls.rollover", "calls.rollover_info", "calls.modify_data_stream"),
+    },
+    "the times of a search through a canary, which are left out without the privilege": {"calls.small_search"},
+}
+_EXPECTED = (
+    "GET /_plugins/_security/api/validate",  # no role can allow it; the rule security_documents_current warns
+    'PUT /_cluster/settings {"persistent": {"refused"',  # a scene shows how the engines refuse
+)
+
+
+def refusals(found: Iterable[Exchange]) -> list[str]:
+    """Return what the engine has refused to a printed role. It may hide that among the failures of single nodes."""
+    return [
+        f"{one.by}: {one.request}: {json.dumps(one.answer)}"
+        for one in found
+        if one.by != ADMIN and not one.request.startswith(_EXPECTED)
+        if one.status in {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN} or "security_exception" in str(one.answer)
+    ]

@@ -1,0 +1,104 @@
+"""Parsers for features that the test archives lack. Each test names the classes that write the answer.
+
+Where real nodes answer the same request with other content, the test begins with their answer.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from shardlift.engine import calls, parse, readiness, snapshots
+from shardlift.engine.rest import RestEngine
+from shardlift.model.backups import Mount
+from tests.answers.recording import UPGRADER, Exchange, Player, answer_to, facts_of, request_of
+from tests.rest_cluster import filtered
+
+ES_7, ES_8, ES_9 = "elasticsearch:7.17.29", "elasticsearch:8.19.21", "elasticsearch:9.2.4"
+
+
+def with_tasks(reference: str, *names: str, **more: object) -> dict:
+    """Return a real state in which tasks of these names have replaced the engine's own `health-node`."""
+    (real,) = answer_to(reference, "settings", calls.JOBS)["metadata"]["persistent_tasks"]["tasks"]
+    tasks = [{"task": {name: real["task"]["health-node"]}} for name in names]
+    return {"metadata": {"persistent_tasks": {"tasks": [real, *tasks]}, **more}}
+
+
+@pytest.mark.parametrize("reference", [ES_8, ES_9])
+@pytest.mark.parametrize(
+    ("names", "modes", "working"),
+    [
+        (["xpack/ml/job", "xpack/ml/datafeed"], {}, {"ml"}),
+        (["xpack/ml/data_frame/analytics", "data_frame/transforms"], {"ml": False}, {"ml", "transform"}),
+        (["xpack/ml/job", "data_frame/transforms"], {"ml": True}, {"transform"}),
+        (["xpack/ml/job", "data_frame/transforms"], {"ml": False, "transform": True}, {"ml"}),
+    ],
+)
+def test_jobs(reference: str, names: list[str], modes: dict[str, bool], working: set[str]) -> None:
+    """`MlTasks` and `TransformField` have the names. `MlMetadata` and `TransformMetadata` write the modes."""
+    more = {feature: {"upgrade_mode": on} for feature, on in modes.items()}
+    assert parse.jobs(with_tasks(reference, *names, **more)) == working
+
+
+@pytest.mark.parametrize(("reference", "paused"), [(ES_7, {"ml"}), (ES_8, {"ml", "transform"})])
+async def test_transforms_only_count_where_they_can_pause(reference: str, paused: set[str]) -> None:
+    """`SetTransformUpgradeModeAction` came with 8.18."""
+    answers = [(call, answer_to(reference, "settings", call)) for call in (calls.IDENTITY, calls.VERSIONS)]
+    answers.append((calls.JOBS, with_tasks(ES_8, "xpack/ml/job", "data_frame/transforms")))
+    known = [Exchange(UPGRADER, request_of(call), 200, answer) for call, answer in answers]
+    async with RestEngine(Player(facts_of(reference), UPGRADER, known, [])) as engine:
+        assert await engine.jobs() == paused
+
+
+def test_announced_shutdowns() -> None:
+    """`NodesShutdownMetadata` and `SingleNodeShutdownMetadata`, alike in 7.17 and 8.19."""
+    nodes = {name: {"node_id": name, "type": "RESTART", "reason": "patch", "node_seen": True} for name in ("i1", "i2")}
+    assert parse.leaving({"metadata": {"node_shutdown": {"nodes": nodes}}}) == {"i1", "i2"}
+
+
+def test_deprecations() -> None:
+    """`DeprecationInfoAction.Response` and `DeprecationIssue`; `IndexDeprecationChecker` writes `reindex_required`."""
+
+    def issue(level: str, **more: object) -> dict[str, object]:
+        return {
+            "level": level,
+            "message": "m",
+            "url": "u",
+            "details": "d",
+            "resolve_during_rolling_upgrade": False,
+        } | more
+
+    removal = {"actions": [{"action_type": "remove_settings", "objects": ["a.b"]}]}
+    whole = {
+        "cluster_settings": [issue("warning", _meta=removal)],
+        "node_settings": [issue("critical", resolve_during_rolling_upgrade=True)],
+        "index_settings": {"logs-2020.01": [issue("critical", _meta={"reindex_required": True})]},
+        "ml_settings": [],
+    }
+    paths = [path.split(".") for path in readiness.DEPRECATIONS.params["filter_path"].split(",")]
+    setting, node, index = readiness.deprecations(filtered(whole, paths))
+    assert (setting.group, setting.critical, setting.settings, setting.details) == (
+        "cluster_settings",
+        False,
+        ("a.b",),
+        "d",
+    )
+    assert (node.subject, node.critical, node.in_passing, node.message, node.url) == ("", True, True, "m", "u")
+    assert (index.subject, index.critical, index.rebuild, index.in_passing) == ("logs-2020.01", True, True, False)
+
+
+@pytest.mark.parametrize(
+    ("reference", "name", "uuid"),
+    [
+        (ES_8, "index.store.snapshot.snapshot_name", "index.store.snapshot.snapshot_uuid"),
+        (
+            "opensearch:2.19.4",
+            "index.searchable_snapshot.snapshot_id.name",
+            "index.searchable_snapshot.snapshot_id.uuid",
+        ),
+    ],
+)
+def test_mounted_indices(reference: str, name: str, uuid: str) -> None:
+    """Elasticsearch's `SearchableSnapshotsSettings` and OpenSearch's `IndexSettings` have the names."""
+    state = answer_to(reference, "backups", snapshots.MOUNTS)
+    state["metadata"]["indices"]["later"]["settings"] |= {name: "nightly", uuid: "u1"}
+    assert snapshots.mounted(state) == (Mount("later", "nightly", "u1"),)

@@ -1,0 +1,38 @@
+"""Record what real nodes answer to Shardlift's requests, into tests/data/answers. `make test` replays it.
+
+Run it as root after a request in `engine/` or a scene in `tests/answers/` has changed. Each release takes some minutes:
+
+    PYTHONPATH=. .venv/bin/python tools/record_answers.py [opensearch:2.19.4 ...]
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+
+from tests.answers.nodes import PLAIN, SECURED, running
+from tests.answers.recording import save
+from tests.answers.scenes import play_all
+
+
+async def record(reference: str) -> None:
+    async with running(reference) as cluster:
+        scenes = await play_all(cluster)
+    save(cluster.facts, scenes)
+    print(f"{reference}: {sum(map(len, scenes.values()))} answers")
+
+
+def main(references: list[str]) -> int:
+    known = (*SECURED, *PLAIN)
+    if unknown := sorted(set(references) - set(known)):
+        print(f"{unknown[0]} is not recorded; give some of {', '.join(known)}", file=sys.stderr)
+        return 2
+    os.environ.setdefault("SHARDLIFT_JVM_OPTIONS", "-XX:TieredStopAtLevel=1 -XX:-AlwaysPreTouch")
+    for reference in references or known:
+        asyncio.run(record(reference))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
