@@ -78,9 +78,10 @@ def keep_replicas(index: IndexSeen, replicas: int) -> str:
 
 def drop_replicas(index: IndexSeen, replicas: int) -> str:
     """Return `keep_replicas` for an index that has more started replicas than that, and what it costs."""
-    if not replicas:
-        return f"{keep_replicas(index, 0)}, which deletes all replicas: one broken disk then loses data"
-    return f"{keep_replicas(index, replicas)}, which deletes all but {counted(replicas, 'replica')} of each shard"
+    lost = f"all but {counted(replicas, 'replica')} of each shard" if replicas else "all replicas"
+    when = " while they have no node" if index.expands else ""
+    risk = "" if replicas else ": one broken disk then loses data"
+    return f"{keep_replicas(index, replicas)}, which deletes {lost}{when}{risk}"
 
 
 def delete_index(name: str) -> str:

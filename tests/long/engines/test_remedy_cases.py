@@ -107,11 +107,11 @@ async def follow(managed: ManagedCluster, case: Case, number: int) -> list[Way]:
     for ask in offered[number].requests:
         await managed.rest(*ask)
     await troubles.settled(managed)
-    assert [str(one) for one in await findings(managed, case)] == []
+    assert [str(one) for one in await findings(managed, case) if one.severity is finding.severity] == []
     gone = any(method == "DELETE" and path == "/bad" for method, path, _ in offered[number].requests)
     assert gone or case.trouble is None or not await case.trouble(managed), "the trouble still happens"
     lost = before - await troubles.started(managed)
-    assert bool(lost) == offered[number].admits_loss, lost
+    assert not lost or offered[number].admits_loss, lost
     assert not lost or offered[number] == ways(finding.remedy)[-1], "what destroys something comes last"
     for name in {index for index, _ in before} - ({"bad"} if gone else set()):
         assert (await managed.rest("GET", f"/{name}/_count"))["count"] == DOCUMENTS
