@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import Any
 
 import pytest
@@ -58,7 +59,7 @@ async def scene_overview(stage: Stage) -> None:
     assert seen.settings.effective("cluster.max_shards_per_node") == "1000"
     assert (seen.settings.effective(AWARE_OF), seen.settings.effective(RATE)) == ("rack", "50mb")
     assert seen.dangling == (("ghost",) if facts.since("7.9.0") else None)
-    assert (seen.running_snapshots, seen.running_work, seen.leaving, seen.jobs) == (0, (), set(), set())
+    assert (seen.running_snapshots, seen.running_work, seen.leaving, seen.jobs) == (0, (), frozenset(), frozenset())
 
 
 def _nodes(stage: Stage, seen: Observation) -> None:
@@ -83,7 +84,8 @@ def _nodes(stage: Stage, seen: Observation) -> None:
     assert sum(node.search_total or 0 for node in seen.nodes) >= 2
     if stage.facts.since("7.0.0"):
         assert seen.voting is not None
-        assert (seen.voting.config_ids, seen.voting.excluded_names) == ({seen.members[stage.a].id}, set())
+        assert seen.voting.config_ids == {seen.members[stage.a].id}
+        assert not seen.voting.excluded_names
     else:
         assert seen.voting is None
 
@@ -275,6 +277,10 @@ def _no_contexts(stats: Any) -> bool:
     return not any(node["indices"]["search"]["open_contexts"] for node in stats["nodes"].values())
 
 
+def _is_master(name: str, found: Any) -> bool:
+    return bool(found[0]["node"] == name)
+
+
 async def scene_votes(stage: Stage) -> None:
     """The elected master hands over, and takes over again."""
     engine = stage.upgrader
@@ -282,11 +288,11 @@ async def scene_votes(stage: Stage) -> None:
         if not await engine.exclude_from_voting(old):
             assert not stage.facts.since("7.0.0")
             return
-        await stage.until("_cat/master?format=json", lambda found, new=new: found[0]["node"] == new)
+        await stage.until("_cat/master?format=json", partial(_is_master, new))
         await stage.until("_cluster/health", lambda health: health["number_of_nodes"] == 2)
         voting = await engine.voting()
         assert voting is not None
-        assert (voting.excluded_names, len(voting.config_ids), await engine.elected()) == ({old}, 1, new)
+        assert (voting.excluded_names, len(voting.config_ids), await engine.elected()) == (frozenset({old}), 1, new)
         await engine.clear_voting_exclusions()
 
 

@@ -50,7 +50,8 @@ async def scene_backups(stage: Stage) -> None:
     assert (new.state, _own(new.indices), new.failed_shards) == (SnapshotState.SUCCESS, ["books"], 0)
     assert new.shards == len(new.indices) + 1
     assert (_own(old.indices), new.foreign, bool(new.version)) == (["books", "films"], False, True)
-    assert old.started_at <= old.ended_at <= new.started_at <= new.ended_at
+    times = [at for one in (old, new) for at in (one.started_at, one.ended_at) if at is not None]
+    assert (len(times), times) == (4, sorted(times))
     assert (await stage.reader.snapshots("missing"), await stage.reader.mounts()) == ((), ())
     for name in ("a-new", "a-new", "z-old"):
         await admin.delete_snapshot("own", name)
@@ -70,7 +71,7 @@ async def scene_running_snapshot(stage: Stage) -> None:
     )
     assert await stage.upgrader.snapshot_runs()
     seen = await stage.reader.observe(backups=True)
-    assert (seen.running_snapshots, seen.snapshotted, stage.reader.refused) == (1, set(), [])
+    assert (seen.running_snapshots, seen.snapshotted, stage.reader.refused) == (1, frozenset(), [])
     (running,) = await stage.reader.snapshots("slow")
     assert (running.name, running.state, running.ended_at) == ("now", SnapshotState.RUNNING, None)
     assert running.started_at is not None

@@ -160,7 +160,7 @@ class _Live(Stage):
         found = _folders_of(uuid, [Path(node["fs"]["data"][0]["path"]) for node in nodes])
         await self.until("_cluster/health", lambda _: all(list(one.glob("_state/state-*.st")) for one in found))
         for one in found:
-            await asyncio.to_thread(subprocess.run, ["cp", "-a", one, f"{one.parent}.kept"], check=True)
+            _copy(one, f"{one.parent}.kept")
         await self.do(f"DELETE {index}")
         await self.until("_cluster/health", lambda _: not any(one.exists() for one in found))
         for one in found:
@@ -192,6 +192,10 @@ class _Live(Stage):
 
 def _folders_of(uuid: str, data: list[Path]) -> list[Path]:
     return [folder for one in data for folder in one.glob(f"indices/{uuid}")]
+
+
+def _copy(folder: Path, to: str) -> None:
+    subprocess.run(["cp", "-a", str(folder), to], check=True)  # with its owner
 
 
 def _empty(folder: Path) -> None:
