@@ -101,7 +101,7 @@ CASES = {
         _IN_PLACE,
     ),
     "an index that expands to more nodes than there are": Case(
-        "cluster_state.cluster_healthy",
+        "cluster_state._surplus_replicas",
         "cluster_healthy",
         "unassigned",
         (*_EVERYWHERE, _bad(auto_expand_replicas="3-all", number_of_replicas=3)),

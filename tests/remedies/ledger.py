@@ -27,9 +27,110 @@ class Untried:
     why: str
 
 
-_REAL, _CASES = "long/engines/test_remedies.py", "long/engines/test_remedy_cases.py"
-_SHELL, _LINE = "unit/test_shell_remedies.py", "long/hosts/test_printed_line.py"
-_RUNBOOK = f"{_REAL}::test_a_runbook_is_followed_and_an_old_index_becomes_read_only"
-_UPGRADE_LINE = f"{_LINE}::test_the_printed_line_upgrades_a_host_and_starts_its_engine_once"
+_REAL, _CASES = "long/engines/test_remedies.py::", "long/engines/test_remedy_cases.py::"
+_SHELL, _HOSTS = "unit/test_shell_remedies.py::", "long/hosts/test_remedies.py::"
+_UPGRADED, _OLD = f"{_REAL}test_opensearch", f"{_REAL}test_elasticsearch"
+_RUNBOOK = f"{_REAL}test_a_runbook_is_followed_and_an_old_index_becomes_read_only"
+_LINE = "long/hosts/test_printed_line.py::test_the_printed_line_upgrades_a_host_and_starts_its_engine_once"
+_UNIT = f"{_HOSTS}test_a_unit_that_would_not_start_does_afterwards"
+_MODULE = "the archives for tests lack the module {}"
+_NO_TEST = "it could run here, but no test does it yet"
 
-LEDGER: dict[str, Tried | Untried] = {}
+LEDGER: dict[str, Tried | Untried] = {
+    # Requests of rules
+    "availability.not_leaving": Untried(1, _MODULE.format("x-pack-shutdown")),
+    "availability.only_copies": Tried(2),
+    "availability.writes_go_on": Tried(1),
+    "backups._take": Tried(
+        1, "long/engines/test_backups.py::test_a_broken_repository_hides_no_other_and_backs_up_nothing"
+    ),
+    "blocked_copies.not_asked_finding": Tried(1, f"{_CASES}test_the_engine_answers_each_question_that_a_remedy_names"),
+    "cluster_state._surplus_replicas": Tried(1),
+    "hosts._rebuild": Tried(2, _RUNBOOK),
+    "leftovers.allocation_enabled": Tried(2),
+    "leftovers.archived_removal": Tried(1, _UPGRADED),
+    "leftovers.cluster_writable": Tried(2, but="the move to a remote store, which needs a repository in the files"),
+    "leftovers.foreign_excludes": Tried(2),
+    "leftovers.no_archived_settings": Tried(2, _UPGRADED),
+    "leftovers.removal": Tried(1),
+    "leftovers.voting_exclusions_clean": Tried(1),
+    "placement.closed_indices_replicated": Tried(2, _OLD, but="the deletion"),
+    "placement.copies_fit": Tried(1),
+    "placement.dangling_indices": Tried(2, f"{_CASES}test_a_dangling_index_is_imported_or_deleted"),
+    "placement.searchable_snapshots": Tried(1, _UPGRADED),
+    "placement.shard_limit_room": Tried(1),
+    "placement.zones_present": Tried(2, but="forced values of which no node has one"),
+    "readiness._resolution": Untried(2, _MODULE.format("x-pack-deprecation")),
+    "readiness.clients_supported": Tried(1),
+    "readiness.security_documents_current": Untried(1, "the documents need Open Distro 0.x, which we cannot get"),
+    "remedies._closed": Untried(2, "`closed_indices_replicated` blocks first, with the same requests"),
+    "remedies._data_tier": Tried(1),
+    "remedies._enable": Tried(2),
+    "remedies._filter": Tried(3, but="a list that has the task's own node, which unit/test_remedies.py has"),
+    "remedies._shards_limit": Tried(2),
+    "removed_settings._archived": Tried(1, _UPGRADED),
+    "removed_settings._removed_from_indices": Untried(1, "it needs the plugin k-NN, which fits no release of ours"),
+    "removed_settings._while_closed": Tried(3),
+    "replica_balance.balance_findings": Tried(1),
+    "rule_input.put_index": Tried(1, _UPGRADED),
+    "rule_input.put_settings": Tried(1, _RUNBOOK),
+    "system_indices.rebuild_by_engine": Untried(4, _MODULE.format("x-pack-migrate, and securityadmin.sh")),
+    "zones._awareness_finding": Tried(2, f"{_CASES}test_awareness_can_be_turned_on_and_off_after_a_move"),
+    "zones.zone_ceiling": Tried(1),
+    # Requests of rebuilds, tasks and the runbook
+    "clusters.role": Untried(3, f"long/engines/test_roles.py loads the roles themselves; of the requests, {_NO_TEST}"),
+    "note._requests": Tried(
+        2,
+        "long/hosts/test_faults.py::test_a_stranger_finishes_the_node_while_shardlift_is_lost",
+        but="the upgrade mode, which needs x-pack-ml",
+    ),
+    "reindexing._UNFOLLOW": Untried(4, _MODULE.format("x-pack-ccr")),
+    "reindexing._begun": Untried(1, _NO_TEST),
+    "reindexing._content": Tried(2, but="a name that is too long"),
+    "reindexing._kind": Untried(2, _MODULE.format("searchable-snapshots, and frozen-indices")),
+    "reindexing._state": Tried(3),
+    "reindexing._undo": Untried(1, _NO_TEST),
+    "runbook._move_last_copies": Tried(1, _RUNBOOK),
+    "runbook._put": Tried(1, _RUNBOOK),
+    "runbook._rejoin": Tried(1, _RUNBOOK),
+    "runbook._restore": Tried(1, _RUNBOOK),
+    "runbook._upgrade": Tried(4, _RUNBOOK, but="a name with a comma"),
+    "runbook._upgrade_modes": Untried(1, _MODULE.format("x-pack-ml")),
+    "undo_log.__init__": Tried(1, _UPGRADED),
+    # Commands on hosts
+    "by_hand._deb": Tried(2, _LINE),
+    "by_hand._fit_jvm_options": Tried(1, _LINE),
+    "by_hand._steps": Tried(8, _LINE, but="elasticsearch-oss, whose packages we cannot get"),
+    "by_hand.restart_instruction": Tried(1, _UNIT, but="the units of Wazuh and Graylog"),
+    "by_hand.upgrade_commands": Tried(1, _LINE),
+    "cluster_lead._repairs": Untried(2, _NO_TEST),
+    "hosts._install": Tried(2, f"{_HOSTS}test_the_printed_lines_install_the_agent_and_its_right"),
+    "installation.sh": Tried(1, "long/hosts/test_agent.py::test_a_masked_and_a_missing_unit_are_named"),
+    "next_start._password_found": Tried(2, _UNIT),
+    "next_start.host_quiet": Tried(2, _UNIT),
+    "packages.sh": Untried(2, _NO_TEST),
+    "rehearsal.sh": Untried(1, _NO_TEST),
+    "settle.sh": Untried(1, "it repeats a command that has just failed, so that a person sees why"),
+    "spare_fit._folder": Tried(2, f"{_HOSTS}test_a_spare_host_gets_the_folders_that_a_node_needs"),
+    "spare_fit.misfits": Untried(1, "the hosts of the tests share one kernel, so sysctl would change this machine"),
+    "ssh.sudo": Untried(1, _NO_TEST),
+    "task_lead._remedies": Untried(1, "it only searches files"),
+    # Commands on Shardlift's own machine
+    "addresses.fingerprint": Tried(1, f"{_SHELL}test_the_fingerprint_of_openssl_is_understood"),
+    "audit_export._append": Tried(1, f"{_SHELL}test_the_folder_of_the_audit_file_becomes_safe"),
+    "encryption._load": Tried(1, f"{_SHELL}test_a_master_key_that_others_can_read_becomes_private"),
+    "guarded.remove": Tried(
+        1, "flows/test_attack_engine_user.py::test_folders_nested_without_end_are_deleted_or_an_error_with_a_remedy"
+    ),
+    "pem._from_der": Tried(1, f"{_SHELL}test_a_pkcs12_file_becomes_pem"),
+    "sqlite_schema._way_back": Tried(
+        1, "unit/test_older_schema.py::test_an_update_leaves_a_copy_and_names_the_way_back"
+    ),
+    "ssh_connection._refused_key": Tried(
+        1, "flows/test_ssh.py::test_unknown_and_changed_host_keys_have_different_remedies"
+    ),
+    "ssh_connection._refused_login": Untried(1, "it asks for a passphrase in a terminal"),
+    "tls._private_key": Tried(1, f"{_SHELL}test_an_encrypted_key_becomes_one_that_the_server_reads"),
+    "users.remove": Untried(2, "one only shows a process; the other repeats a command that has just failed"),
+    "users.require": Tried(1, f"{_SHELL}test_the_user_of_the_engines_reaches_a_file"),
+}

@@ -22,9 +22,10 @@ _NO_REMEDIES = (
     "server/native/",
     "planning/changes.py",
 )
+_CHANGES = ast.parse((ROOT / "planning/changes.py").read_text("utf-8")).body
 _MAKERS = frozenset(
-    {"put_index", "put_settings", "removal", "archived_removal", "_put", "_restore"}
-    | {node.name for node in ast.parse((ROOT / "planning/changes.py").read_text("utf-8")).body if hasattr(node, "name")}
+    {"put_index", "put_settings", "removal", "archived_removal"}
+    | {node.name for node in _CHANGES if isinstance(node, ast.FunctionDef) and not node.name.startswith("_")}
 )
 _CHANGE = re.compile(r"\b(?:PUT|POST|DELETE) (?:/?_|\0|\{\})")
 _QUESTION = re.compile(r"\bGET /?(_[\w.,*/?=&:-]*[\w*])(?=$|[\s;,)])")

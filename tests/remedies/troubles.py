@@ -65,12 +65,13 @@ async def _holder(managed: ManagedCluster, kind: str = "p") -> dict[str, str]:
 
 
 async def copies_stay(managed: ManagedCluster) -> bool:
-    """An evacuation does not end."""
+    """An evacuation does not end, or it puts copies on a node that another operation has excluded."""
+    foreign = (await managed.real.engine.settings()).effective(f"{ALLOCATION}.exclude._name") or ""
     name = (await _holder(managed))["node"]
     member = next(one for one in await managed.real.engine.nodes() if one.name == name)
     async with meanwhile(managed, {f"{ALLOCATION}.exclude._id": member.id}):
         await settled(managed)
-        return any(one["node"] == name for one in await managed.copies("bad"))
+        return any(one["node"] in {name, *foreign.split(",")} for one in await managed.copies("bad"))
 
 
 async def replica_stays_away(managed: ManagedCluster) -> bool:

@@ -53,8 +53,14 @@ def as_task(asked: RuleInput, task: str) -> RuleInput:
     first = asked.seen.nodes[0]
     image = replace(OLD, engine=first.engine, version=first.version)
     chosen = frozenset(node.name for node in asked.cluster.nodes)
-    more = {"image": image, "chosen": chosen, "budget": 1, "canary": asked.canary and task == "restart"}
-    return replace(asked, **more, **TASKS[task][1])  # type: ignore[arg-type]
+    more = {
+        "image": image,
+        "chosen": chosen,
+        "budget": 1,
+        "canary": asked.canary and task == "restart",
+        "unsaved": False,
+    }
+    return replace(asked, **(more | TASKS[task][1]))  # type: ignore[arg-type]
 
 
 def options_of(command: str) -> set[str]:

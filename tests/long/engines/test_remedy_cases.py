@@ -15,7 +15,7 @@ from shardlift.images.catalogue import Catalogue
 from shardlift.model import Finding, Version, ZoneChange
 from shardlift.planning.reindexing import plan_rebuilds
 from shardlift.service.checking import check_intent
-from tests.engine.blocking_states import ALLOCATION, index_settings, persistent
+from tests.engine.blocking_states import ALLOCATION, index_settings, new_index, persistent
 from tests.engine.cluster import RealCluster, real_cluster, say
 from tests.engine.fixtures import QUICK
 from tests.engine.managed_cluster import ManagedCluster, managed_cluster
@@ -41,7 +41,7 @@ async def boot(real: RealCluster) -> None:
         lines = [
             f"node.attr.rack: {'r2' if node.name == THIRD else 'r1'}",
             f"{ALLOCATION}.total_shards_per_node: {_NODE_LIMIT}",
-            "cluster.indices.tombstones.size: 0",  # so an index dangles if it is deleted while its node is away
+            "cluster.indices.tombstones.size: 1",  # the cluster remembers only the last index that it has deleted
         ]
         if real.image.engine == ELASTICSEARCH:
             lines.append(f"node.roles: [master, data_content, data_{'warm' if node.name == THIRD else 'hot'}]")
@@ -152,7 +152,8 @@ async def test_the_engine_answers_each_question_that_a_remedy_names(managed: Man
         await managed.rest(*ask)
     asked = [path for path in fixed_questions() if not path.startswith(NOT_IN_THE_ARCHIVES)]
     assert len(asked) > 10
-    assert [path for path in asked if await troubles.refuses(managed, "GET", path)] == []
+    as_json = [f"{path}{'&' if '?' in path else '?'}format=json" for path in asked]  # our client reads nothing else
+    assert [path for path in as_json if await troubles.refuses(managed, "GET", path)] == []
     await managed.rest("POST", "/_cluster/reroute?dry_run=true")
 
 
@@ -174,6 +175,8 @@ async def test_a_dangling_index_is_imported_or_deleted(managed: ManagedCluster) 
             await managed.rest(*ask)
     async with troubles.a_node_away(managed, THIRD):
         await managed.rest("DELETE", "/bad,bad-too")
+        await managed.rest(*new_index("later"))
+        await managed.rest("DELETE", "/later")
     case = Case("placement.dangling_indices", "dangling_indices", "bad", (), None)
     (finding,) = await findings(managed, case)
     imports, deletes = ways(finding.remedy)
