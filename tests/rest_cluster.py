@@ -78,6 +78,7 @@ class RestCluster:
     persistent: Mapping[str, str] = field(default_factory=dict)
     leaving: Sequence[str] = ()
     zone_attribute: str = "zone"
+    own_attributes: tuple[str, ...] = ()  # each node has its name in these
     new_each_s: int = 0
     refused: tuple[str, ...] = ()
     http_address: str = ""  # of all nodes; an adoption needs one
@@ -178,7 +179,7 @@ class RestCluster:
                 "name": member.name,
                 "ephemeral_id": node_id[::-1],
                 "transport_address": f"10.0.{at // 250}.{at % 250 + 1}:9300",
-                "attributes": {self.zone_attribute: member.zone},
+                "attributes": {self.zone_attribute: member.zone} | dict.fromkeys(self.own_attributes, member.name),
             }
             for at, (node_id, member) in enumerate(self._joined().items())
         }
@@ -220,7 +221,7 @@ class RestCluster:
                     "name": member.name,
                     "version": member.version,
                     "roles": ["data", "ingest", "master"],
-                    "attributes": {self.zone_attribute: member.zone},
+                    "attributes": {self.zone_attribute: member.zone} | dict.fromkeys(self.own_attributes, member.name),
                     "jvm": _JVM,
                     "settings": {"node.name": member.name, **_SETTINGS},
                     "os": {"available_processors": 8, "allocated_processors": 8},

@@ -199,7 +199,8 @@ def test_nodes_go_rack_by_rack_whatever_the_name_of_the_attribute(shardlift) -> 
         {f"{key}attributes": "rack_id"},
         {f"{key}attributes": "rack_id,host", f"{key}force.rack_id.values": "r0"},
     ):
-        with serving(RestCluster(members, persistent=settings, zone_attribute="rack_id")) as url:
+        cluster = RestCluster(members, persistent=settings, zone_attribute="rack_id", own_attributes=("host",))
+        with serving(cluster) as url:
             code, report, err = shardlift("check", url, "--to", "opensearch:3.4.0", "--json")
         blocking = [one for one in report["findings"] if one["severity"] == "block"]
         assert (code, blocking) == (0, []), err

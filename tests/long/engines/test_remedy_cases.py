@@ -44,7 +44,8 @@ async def boot(real: RealCluster) -> None:
             "cluster.indices.tombstones.size: 1",  # the cluster remembers only the last index that it has deleted
         ]
         if real.image.engine == ELASTICSEARCH:
-            lines.append(f"node.roles: [master, data_content, data_{'warm' if node.name == THIRD else 'hot'}]")
+            tier = "warm" if node.name == THIRD else "hot"
+            lines.append(f"node.roles: [master, remote_cluster_client, data_content, data_{tier}]")
         with real.yml(node).open("a", encoding="utf-8") as file:
             file.writelines(f"{line}\n" for line in lines)
     await real.start_first(*real.nodes)
