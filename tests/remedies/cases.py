@@ -29,8 +29,8 @@ class Case:
     """The requests `cause` lead to a finding of `rule` that has these `words`. Each of its ways out is tried.
 
     `source`: the function that makes its requests. `trouble` must happen before, and not afterwards; None if the only
-    request deletes what has the trouble. `engine`: None for both. `asked`: `check`, `far` for a check with a target that opens none of the
-    indices, or `rebuild` for the plan to rebuild them.
+    request deletes what has the trouble. `engine`: None for both. `asked`: `check`, `far` for a check with a target
+    that opens none of the indices, or `rebuild` for the plan to rebuild them.
     """
 
     source: str

@@ -83,8 +83,8 @@ async def test_waiting_readers_are_woken_by_a_change(lab: Lab) -> None:
 
 
 async def test_a_task_of_an_earlier_version_shows_why_it_waits(lab: Lab) -> None:
-    """Earlier versions stored a text instead of data."""
-    old = "it is paused: `shardlift task resume t1` lets it go on"
+    """Earlier versions stored a text instead of data. test_earlier_calls.py has the texts that name a kind."""
+    old = "it waits for something that no later release knows"
     task = await lab.submit()
     async with lab.service.store.database.write() as connection:
         await connection.exec_driver_sql("UPDATE task SET paused = 1, at_rest = 1, waiting_for = ?", (old,))

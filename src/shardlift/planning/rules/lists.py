@@ -18,8 +18,8 @@ from shardlift.planning.rules import (
     placement,
     products,
     readiness,
-    returning,
     removed_settings,
+    returning,
     zones,
 )
 from shardlift.planning.rules.rule_input import RuleInput
