@@ -15,13 +15,12 @@ import pytest
 from shardlift.hosts.agent import AGENT
 from shardlift.model import Policy
 from shardlift.planning.by_hand import restart_instruction
-from tests.engine.server import Shardlift
 from tests.hosts.books import SPARE, Books
 from tests.hosts.upgrades import adopt, log_in
 from tests.long.hosts.test_replacements import give_certificate, spare
 from tests.long.hosts.test_restarts import _PASSWORD
-from tests.observations import member
-from tests.quick_start import command
+from tests.observations import NAMES, member
+from tests.quick_start import Shardlift, command
 from tests.remedies.reading import commands
 
 __all__ = ["spare"]
@@ -56,7 +55,7 @@ def test_a_unit_that_would_not_start_does_afterwards(
         assert rack.run("h1", "systemctl is-enabled opensearch").strip() == "enabled"
 
     before = rack.run("h1", "systemctl show -p MainPID opensearch")
-    (line,) = commands(restart_instruction(member("h1", installed_as="deb"), Policy()))
+    (line,) = commands(restart_instruction(member(NAMES[0], installed_as="deb"), Policy()))
     rack.run("h1", line)
     fake_books.wait()
     assert rack.run("h1", "systemctl show -p MainPID opensearch") != before
