@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import hashlib
 import os
 import sys
 import tempfile
@@ -11,6 +12,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import TextIO
 
 from shardlift.trials.pool import silence, trials
 from shardlift.trials.scenario import draw
@@ -25,7 +27,9 @@ def main(argv: list[str] | None = None) -> int:
     silence()
     if options.seed is not None:
         return _one(options.seed)
-    return _many(range(options.first, options.first + options.seeds), options.jobs or os.cpu_count() or 1)
+    seeds = range(options.first, options.first + options.seeds)
+    with open(options.digests, "w", encoding="utf-8", buffering=1) as digests:  # noqa: PTH123
+        return _many(seeds, options.jobs or os.cpu_count() or 1, digests)
 
 
 def _options(argv: list[str] | None) -> argparse.Namespace:
@@ -34,6 +38,7 @@ def _options(argv: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--first", type=int, default=1, help="the first seed")
     parser.add_argument("--seed", type=int, help="repeat this one trial, and print its transcript")
     parser.add_argument("--jobs", type=_positive, help="processes; by default one per core")
+    parser.add_argument("--digests", default=os.devnull, help="write each seed and the sha256 of its transcript here")
     return parser.parse_args(argv)
 
 
@@ -62,13 +67,14 @@ def _one(seed: int) -> int:
     return 1 if verdict.violations else 0
 
 
-def _many(seeds: range, jobs: int) -> int:
+def _many(seeds: range, jobs: int, digests: TextIO) -> int:
     begun_s = time.monotonic()
     outcomes: Counter[str] = Counter()
     bad: list[Verdict] = []
     virtual_s, kills = 0.0, 0
     with _home() as home:
         for verdict in trials(seeds, home, jobs):
+            print(verdict.seed, hashlib.sha256("\n".join(verdict.transcript).encode()).hexdigest(), file=digests)
             outcomes[verdict.outcome] += 1
             virtual_s += verdict.virtual_s
             kills += verdict.kills
