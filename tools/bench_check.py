@@ -38,9 +38,10 @@ def measure(nodes: int, *, aware: bool, runs: int) -> dict[str, Any]:
     async def observed() -> RuleInput:
         clock = VirtualClock()
         cluster = model_cluster(scenario, clock.now)
-        seen: Observation = await SimEngine(simulated(scenario, cluster, clock)).observe()
+        world = simulated(scenario, cluster, clock)
+        seen: Observation = await SimEngine(world).observe()
         if aware:
-            seen = replace(seen, settings=ClusterSettings({AWARE_OF: "zone"}))
+            seen = replace(seen, settings=ClusterSettings({AWARE_OF: world.zone_attribute}))
         return RuleInput(seen, cluster, TARGET, scenario.strategy)
 
     asked = run_virtual(observed())
