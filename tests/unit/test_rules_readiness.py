@@ -118,14 +118,14 @@ def test_ilm_in_elasticsearch_templates_only_warns_on_the_way_to_opensearch() ->
     assert (finding.rule, finding.severity) == ("no_removed_settings", Severity.WARN)
 
 
-def test_an_index_with_a_removed_setting_blocks_only_if_that_does_harm() -> None:
+def test_an_index_with_a_removed_setting_blocks_and_one_with_an_archived_setting_warns() -> None:
     indices = (
         index("a", settings={MMAP: "dvd"}),
         index("v", settings={"index.knn.space_type": "cosinesimil"}),
         index("z", settings={"archived.index.x": "1"}),
     )
     found = check_plan(rule_input(readiness=Readiness(), indices=indices))
-    assert {(one.subject, str(one.severity)) for one in found} == {("a", "warn"), ("v", "block"), ("z", "warn")}
+    assert {(one.subject, str(one.severity)) for one in found} == {("a", "block"), ("v", "block"), ("z", "warn")}
     remedies = {one.subject: one.remedy for one in found}
     assert remedies["a"].startswith(f'POST a/_close, PUT a/_settings {{"{MMAP}": null}}, POST a/_open; ')
     assert remedies["v"].endswith("Only then DELETE v, which deletes all its documents")

@@ -19,7 +19,8 @@ def no_removed_settings(rule_input: RuleInput) -> Iterator[Finding]:
     """The target knows all settings of templates, indices, and files that Shardlift does not translate.
 
     The rule blocks for a template of yours, because the engine would refuse its next index, often days later. It also
-    blocks if searches of an index would change, and if Shardlift would have to remove a line that protects the node.
+    blocks for an index on the way to OpenSearch, because upgraded nodes refuse its copies: only a restart of the whole
+    cluster archives the setting. And it blocks if Shardlift would have to remove a line that protects the node.
     Otherwise it warns; you can change a file only together with the version.
     """
     ready = rule_input.seen.readiness
@@ -87,6 +88,11 @@ def _while_closed(index: IndexSeen, key: str) -> str:
     )
 
 
+def _others(names: list[str]) -> str:
+    """They are not closed together, so that only one index is away at a time."""
+    return "; then the same for each other index" if len(names) > 1 else ""
+
+
 def _index(rule_input: RuleInput, name: str) -> IndexSeen:
     return next(index for index in rule_input.seen.indices if index.name == name)
 
@@ -103,7 +109,7 @@ def _archived(rule_input: RuleInput, indices: Mapping[str, list[str]]) -> Iterat
                 some(names),
                 reason="an earlier upgrade has archived a setting of these indices",
                 evidence=key,
-                remedy=_while_closed(_index(rule_input, names[0]), every)
+                remedy=_while_closed(_index(rule_input, names[0]), every) + _others(names)
                 if static
                 else change_indices(names, {every: None}),
             )
@@ -120,11 +126,11 @@ def _removed_from_indices(rule_input: RuleInput, indices: Mapping[str, list[str]
                 f"let the clients use it. Only then {delete_index(names[0])}",
             )
         else:
-            yield warns(
+            yield blocks(
                 some(names),
-                reason="the target does not know a setting of these indices, and will archive it",
+                reason="the target does not know a setting of these indices, so upgraded nodes refuse their copies",
                 evidence=key,
-                remedy=_while_closed(_index(rule_input, names[0]), key),
+                remedy=_while_closed(_index(rule_input, names[0]), key) + _others(names),
             )
 
 
