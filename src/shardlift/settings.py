@@ -146,7 +146,8 @@ class Settings(BaseSettings):
     drain_stalled_s: float = Field(
         default=31,
         ge=0,
-        description="sub-step 0 fails if no copy has moved for so long and the engine refuses a move permanently",
+        description="sub-step 0 fails if no copy has moved for so long and the engine refuses a move permanently, or "
+        "for 20 times as long although the engine allows it",
     )
     moves_max: int = Field(default=32, ge=1, le=100, description="how many explicit moves of shard copies run at once")
     moves_max_bytes: int = Field(

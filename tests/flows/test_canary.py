@@ -33,6 +33,7 @@ async def test_a_canary_has_no_copy_until_a_person_approves_it(lab: Lab, strateg
         assert waits.steps_of(canary)[11].status is StepStatus.RUNNING
         node = lab.world.nodes[canary]
         assert (node.up, str(node.version), copies_on(lab, canary)) == (True, "3.4.0", 0)
+        assert [key for key in lab.world.persistent if ".exclude." in key] == [EXCLUDE_NAME], "a second cancels it"
         lab.world.create_index(IndexSpec("meanwhile", 2, 1))
         # Someone removes the exclusion.
         lab.world.put_cluster_setting("persistent", EXCLUDE_NAME, None)

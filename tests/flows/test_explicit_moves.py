@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.model import REBALANCE, Task
+from shardlift.model import REBALANCE, Strategy, Task
 from shardlift.simulator.parts import MIB, IndexSpec
 from tests.worlds import Lab, open_lab
 
@@ -106,6 +106,20 @@ async def test_primaries_wait_for_a_running_snapshot(lab: Lab) -> None:
     await lab.crash_at("journaled", first, 0)
     assert not lab.world.snapshotting
     assert lab.world.copies_on(first) == []
+
+
+async def test_last_copies_wait_for_a_running_snapshot_too(lab: Lab) -> None:
+    lab.world.create_index(IndexSpec("single", 3, 0))
+    task = await lab.submit(Strategy.AUTO)
+    first = task.total[0]
+    lab.world.snapshotting = {copy.group for copy in lab.world.copies_on(first) if copy.index == "single"}
+    assert lab.world.snapshotting
+    lab.world.at(120, lambda: lab.world.snapshotting.clear() or "the snapshot has ended")
+    during: list[bool] = []
+    lab.fault = lambda when, what, _: (when, what) == ("before", "move") and during.append(bool(lab.world.snapshotting))
+    await lab.crash_at("journaled", first, 0)
+    assert set(during) == {False}
+    assert "single" not in {copy.index for copy in lab.world.copies_on(first)}
 
 
 async def test_the_exclusion_moves_new_indices(lab: Lab) -> None:

@@ -47,6 +47,15 @@ async def test_a_pin_that_holds_a_green_index_refuses_a_restart(lab: Lab) -> Non
     assert [(one.rule, UNPIN in one.remedy) for one in refused.value.findings] == [("copies_can_return", True)]
 
 
+async def test_the_remedy_of_a_stalled_evacuation_leaves_the_exclusion_of_the_task_alone(lab: Lab) -> None:
+    task = await lab.submit(Strategy.DRAIN)
+    first = task.total[0]
+    failed = await lab.drive(once(Event("begun", first, 0), lambda: new_index_on(lab, first, pinned=True)))
+    (finding,) = failed.steps_of(first)[0].evidence["findings"]
+    assert "PUT alerts/_settings" in finding["remedy"]
+    assert "_cluster/settings" not in finding["remedy"]
+
+
 async def test_a_pin_during_the_task_holds_the_next_stop_until_it_is_gone(lab: Lab) -> None:
     task = await lab.submit(Strategy.IN_PLACE)
     first = task.total[0]

@@ -200,8 +200,11 @@ class StepContext:
         before = frozenset(name for batch in self.upgraded_batches for name in batch)
         return (before | (running if len(running) < len(seen.nodes) else frozenset())) - self.away
 
-    def rule_input(self, seen: Observation) -> RuleInput:
-        return RuleInput(seen=seen, cluster=self.cluster, image=self.image, strategy=self.strategy, node=self.node)
+    async def rule_input(self, seen: Observation) -> RuleInput:
+        own = await self.undo_log.own_tokens()
+        return RuleInput(
+            seen=seen, cluster=self.cluster, image=self.image, strategy=self.strategy, node=self.node, own_tokens=own
+        )
 
     async def unless_aborted(self, when: str) -> None:
         """Call it where the task may end. Raises AbortedError if someone wants that."""

@@ -40,11 +40,10 @@ async def danger(ctx: StepContext) -> StepFailedError | None:
 async def stop_question(ctx: StepContext) -> RuleInput:
     """Look at the cluster, and return what the rules need to say whether the node may stop now."""
     return replace(
-        ctx.rule_input(await ctx.engine.observe()),
+        await ctx.rule_input(await ctx.engine.observe()),
         node_plan=ctx.plan,
         mates=ctx.also_away,
         budget=1 + sum(node.name in ctx.also_away for node in ctx.cluster.nodes),
-        own_tokens=await ctx.undo_log.own_tokens(),
         holds_replicas=await ctx.undo_log.kept_from(ALLOCATION_ENABLE) is not None,
     )
 

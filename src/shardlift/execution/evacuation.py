@@ -7,6 +7,8 @@ moves the rest. An evacuation that cannot end fails at once. The engine's own sh
 - Copies that move are progress.
 - A copy that no node can take may stay if another started copy exists on a node that stays.
 - Without such a copy, and for a lasting reason, the evacuation has stalled.
+
+It has also stalled if the engine allows a move and does not make it: the other node has refused the copy.
 """
 
 from __future__ import annotations
@@ -31,6 +33,8 @@ _PERMANENT = frozenset(
 )
 # If someone removes our exclusion more often than this, the sub-step fails.
 _REASSERTED_MAX = 5
+# Times `drain_stalled_s`: the balancer of a large cluster may think for minutes before it begins a move.
+_ALLOWED_STALL = 20
 
 
 @dataclass(slots=True)
@@ -40,6 +44,8 @@ class _Progress:
     groups: set[tuple[str, int]] = field(default_factory=set)
     stuck: frozenset[tuple[str, int]] = frozenset()
     stuck_since_s: float = 0.0
+    allowed_since_s: float | None = None
+    left: int = 0
     reasserted: int = 0
     why: str = ""
 
@@ -61,9 +67,6 @@ async def _move_all(ctx: StepContext) -> Outcome:
     begun_s = ctx.clock.elapsed_s()
     moved = await move_all_copies(ctx, ctx.settings.drain_timeout_s)
     progress = _Progress(groups=set(moved))
-    if ctx.plan.canary:
-        # By name: when the node comes back, it may have another id.
-        await ctx.undo_log.add_token(EXCLUDE_NAME, ctx.node.name)
     left_s = ctx.settings.drain_timeout_s - (ctx.clock.elapsed_s() - begun_s)
     async for _ in ctx.rounds(left_s):
         await ctx.unless_aborted("while shard copies were leaving the node")
@@ -72,6 +75,8 @@ async def _move_all(ctx: StepContext) -> Outcome:
         shards = await ctx.engine.shards()
         left = [copy for copy in shards if copy.node == ctx.node.name]
         progress.groups |= {copy.group for copy in left}
+        if len(left) != progress.left:  # a small copy can leave between two rounds
+            progress.left, progress.allowed_since_s = len(left), None
         if not left:
             await ctx.count_recoveries()
             count = len(progress.groups)
@@ -84,7 +89,7 @@ async def _move_all(ctx: StepContext) -> Outcome:
         await ctx.adjust_rate(moving)
         await _report(ctx, left, progress)
         if moving:
-            progress.stuck, progress.why = frozenset(), ""
+            progress.stuck, progress.why, progress.allowed_since_s = frozenset(), "", None
             continue
         done = await _judge(ctx, left, shards, progress)
         if done is not None:
@@ -98,18 +103,23 @@ async def _move_all(ctx: StepContext) -> Outcome:
 
 
 async def _assert_exclusion(ctx: StepContext, member: NodeSeen, progress: _Progress) -> None:
-    """Keep our exclusion in force. Someone else may have removed it."""
-    excluded = (await ctx.engine.settings()).effective(EXCLUDE_ID) or ""
-    if member.id in excluded.split(","):
+    """Keep our exclusion in force. Someone else may have removed it.
+
+    A canary may come back with another id, so it is excluded by name, and only so: Elasticsearch applies just the
+    exclusion that was changed last (its issue 55815).
+    """
+    key, token = (EXCLUDE_NAME, member.name) if ctx.plan.canary else (EXCLUDE_ID, member.id)
+    excluded = (await ctx.engine.settings()).effective(key) or ""
+    if token in excluded.split(","):
         return
     if progress.reasserted > _REASSERTED_MAX:
         raise StepFailedError(
             "another client removes the exclusion of the node again and again",
-            evidence={"key": EXCLUDE_ID, "now": excluded, "set_again": progress.reasserted - 1},
-            remedy=f"find out what resets {EXCLUDE_ID}, stop it during the task, then retry",
+            evidence={"key": key, "now": excluded, "set_again": progress.reasserted - 1},
+            remedy=f"find out what resets {key}, stop it during the task, then retry",
         )
     progress.reasserted += 1
-    await ctx.undo_log.add_token(EXCLUDE_ID, member.id)
+    await ctx.undo_log.add_token(key, token)
 
 
 async def _judge(
@@ -120,6 +130,7 @@ async def _judge(
     held = [copy for copy in left if copy.group in alone]
     explained = [await ctx.engine.explain(copy) for copy in (held or left)[:_EXPLAINED_MAX]]
     movable = [reason for reason in explained if reason.can_move != "no"]
+    _require_that_allowed_moves_begin(ctx, movable, progress)
     if movable:
         progress.stuck, progress.why = frozenset(), f"{_explained(movable[0])} ({movable[0].can_move})"
         return None
@@ -137,7 +148,22 @@ async def _judge(
         return None
     if ctx.clock.elapsed_s() - progress.stuck_since_s < ctx.settings.drain_stalled_s:
         return None
-    raise stalled(now, stalled_findings(ctx.rule_input(await ctx.engine.observe()), ctx.node.name, explained))
+    raise stalled(now, stalled_findings(await ctx.rule_input(await ctx.engine.observe()), ctx.node.name, explained))
+
+
+def _require_that_allowed_moves_begin(ctx: StepContext, movable: list[Explanation], progress: _Progress) -> None:
+    now_s = ctx.clock.elapsed_s()
+    if not movable or any(reason.can_move != "yes" for reason in movable):
+        progress.allowed_since_s = None
+    elif progress.allowed_since_s is None:
+        progress.allowed_since_s = now_s
+    elif now_s - progress.allowed_since_s > max(_ALLOWED_STALL * ctx.settings.drain_stalled_s, 2 * _LONG_POLL_S):
+        raise StepFailedError(
+            f"the engine allows {len(movable)} shard copies to leave the node, but has moved none for "
+            f"{now_s - progress.allowed_since_s:.0f} s",
+            evidence={"shards_left": [f"{one.index}[{one.shard}]" for one in movable[:_NAMED_MAX]]},
+            remedy='the log of the elected master says why, after the words "failing shard"; fix that, then retry',
+        )
 
 
 def _permanent(reason: Explanation) -> bool:

@@ -90,6 +90,8 @@ async def move_last_copies(ctx: StepContext) -> Outcome:
         if moving or begun:
             moved_s = ctx.clock.elapsed_s()
             await ctx.engine.health(wait_stable=True, timeout_s=_LONG_POLL_S)
+        elif work.snapshot:
+            moved_s = ctx.clock.elapsed_s()
         elif ctx.clock.elapsed_s() - moved_s >= ctx.settings.drain_stalled_s:
             raise stalled(alone, work.stuck)
     raise StepFailedError(
@@ -115,20 +117,28 @@ async def _plan(ctx: StepContext, work: _Moves, groups: frozenset[Group]) -> Non
     begun_s, first = ctx.clock.elapsed_s(), frozenset[str]()
     seen = await ctx.engine.observe()
     if work.everything:
-        # An explicit move does not wait for a snapshot of the primary, but makes it fail. The allocation filter does
-        # wait. So if a snapshot runs, or nobody knows, primaries stay.
-        primaries = _primaries(seen, ctx.node.name) if seen.running_snapshots != 0 else frozenset()
         groups = frozenset(group for group in groups if work.tries[group] < _TRIES_MAX)
-        work.snapshot = seen.running_snapshots is not None and bool(groups & primaries)
-        groups -= primaries
         first = ctx.upgraded_batches[-1] - ctx.away if ctx.upgraded_batches else first
+    # An explicit move does not wait for a snapshot of the primary, but makes it fail. So primaries stay while one runs.
+    # If nobody knows, they stay only where the allocation filter follows, which does wait.
+    stay = work.everything if seen.running_snapshots is None else seen.running_snapshots > 0
+    primaries = _primaries(seen, ctx.node.name) if stay else frozenset()
+    work.snapshot = seen.running_snapshots is not None and bool(groups & primaries)
+    groups -= primaries
     found = departures(
-        ctx.rule_input(seen), ctx.node.name, groups, first=first, preferred=ctx.upgraded(seen), closed=ctx.also_away
+        await ctx.rule_input(seen),
+        ctx.node.name,
+        groups,
+        first=first,
+        preferred=ctx.upgraded(seen),
+        closed=ctx.also_away,
     )
     work.planned, work.stuck = list(zip(found.moves, found.sizes_bytes, strict=True)), found.stuck
     work.sizes_bytes |= {move.group: size for move, size in work.planned}
     now_s = ctx.clock.elapsed_s()
-    work.plan_at_s = now_s + max(READING_REST * (now_s - begun_s), _SLOT_POLL_S if work.everything else 0)
+    work.plan_at_s = now_s + max(
+        READING_REST * (now_s - begun_s), _SLOT_POLL_S if work.everything or work.snapshot else 0
+    )
 
 
 def stalled(alone: frozenset[Group], stuck: tuple[Finding, ...]) -> StepFailedError:
@@ -180,6 +190,7 @@ async def _report_all(ctx: StepContext, work: _Moves, groups: frozenset[Group], 
 
 async def _report_last(ctx: StepContext, work: _Moves, alone: frozenset[Group], moving: int) -> None:
     why = f"; {work.stuck[0].reason} ({work.stuck[0].evidence})" if work.stuck else ""
+    why += "; primaries wait for a snapshot to end" if work.snapshot else ""
     await ctx.report(
         {
             "shards_left": len(alone),

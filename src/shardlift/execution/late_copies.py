@@ -41,7 +41,9 @@ async def move_late_copies(ctx: StepContext) -> LateCopies:
     if leaving or not here:
         return LateCopies(leaving)
     seen = await ctx.engine.observe()
-    found = departures(ctx.rule_input(seen), ctx.node.name, here, preferred=ctx.upgraded(seen), closed=ctx.also_away)
+    found = departures(
+        await ctx.rule_input(seen), ctx.node.name, here, preferred=ctx.upgraded(seen), closed=ctx.also_away
+    )
     verdicts = await begin_moves(ctx, list(zip(found.moves, found.sizes_bytes, strict=True)), {}, ())
     return LateCopies(frozenset(one.move.group for one in verdicts if one.allowed), found.stuck)
 

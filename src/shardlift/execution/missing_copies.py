@@ -46,10 +46,10 @@ class Unassigned:
         self.remedy = f"{request('GET _cluster/allocation/explain', body=asked)} gives the reason; fix it"
         said = f"{len(copies)} shard copies do not return: {some(shard_names(one.group for one in copies))}"
         with suppress(EngineError):  # it may have a place by now
-            said += self._reason(seen, await ctx.engine.explain(copy))
+            said += await self._reason(seen, await ctx.engine.explain(copy))
         return said
 
-    def _reason(self, seen: Observation, told: Explanation) -> str:
+    async def _reason(self, seen: Observation, told: Explanation) -> str:
         if told.can_move in _PASSING:
             self.remedy = None
             return f" (not yet; the engine says {told.can_move})"
@@ -62,7 +62,7 @@ class Unassigned:
         if told.can_move == "allocation_delayed":
             self.remedy = None
             return f"{reason}; another node takes the copy after index.unassigned.node_left.delayed_timeout"
-        way = way_to_return(self._ctx.rule_input(seen), told.index, objection.decider, objection.node or "")
+        way = way_to_return(await self._ctx.rule_input(seen), told.index, objection.decider, objection.node or "")
         self.remedy = way or self.remedy
         return reason
 

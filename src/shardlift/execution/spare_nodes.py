@@ -186,7 +186,7 @@ async def known_spare(ctx: StepContext, name: str) -> Node | None:
 
 
 async def _new_spare(ctx: StepContext, name: str) -> Node:
-    rule_input = ctx.rule_input(await ctx.engine.observe())
+    rule_input = await ctx.rule_input(await ctx.engine.observe())
     ((address, http_port, transport_port),) = await ctx.owner.allocate(1, await ctx.undo_log.addresses())
     if ctx.plan.stands_in:
         kind, roles = InstanceType.MASTER, temporary_master_roles(ctx.node, rule_input.seen.node(ctx.node.name))

@@ -85,13 +85,13 @@ def _upgrade(rule_input: RuleInput, plan: Plan, node: NodePlan, *, paused: bool)
     """`paused`: the jobs of machine learning and transforms pause already."""
     name, image, seen = node.name, rule_input.image, rule_input.seen
     member = seen.members.get(name)
-    excluded: list[str] = []
-    if node.canary:  # by name, because the node may have another id when it comes back
-        excluded.append(EXCLUDE_NAME)
-        yield _put(rule_input, name, EXCLUDE_NAME, name)
-    if node.drained and member is not None:
-        excluded.append(EXCLUDE_ID)
-        yield _put(rule_input, name, EXCLUDE_ID, member.id, until=f"GET _cat/shards lists no copy on {named(name)}")
+    excluded, empty = "", f"GET _cat/shards lists no copy on {named(name)}"
+    if node.canary:  # as in execution/evacuation.py: by name, and only so
+        excluded = EXCLUDE_NAME
+        yield _put(rule_input, name, EXCLUDE_NAME, name, until=empty)
+    elif node.drained and member is not None:
+        excluded = EXCLUDE_ID
+        yield _put(rule_input, name, EXCLUDE_ID, member.id, until=empty)
     elif node.moves_last_copies and member is not None:
         yield from _move_last_copies(rule_input, name, member.id)
     if seen.elected == name:
@@ -117,7 +117,7 @@ def _upgrade(rule_input: RuleInput, plan: Plan, node: NodePlan, *, paused: bool)
     yield from _rejoin(rule_input, plan, node, excluded)
 
 
-def _rejoin(rule_input: RuleInput, plan: Plan, node: NodePlan, excluded: list[str]) -> Iterator[Action]:
+def _rejoin(rule_input: RuleInput, plan: Plan, node: NodePlan, excluded: str) -> Iterator[Action]:
     name = node.name
     if plan.strategy.keeps_data:
         yield _restore(rule_input, name, ALLOCATION_ENABLE, until="" if node.canary else _GREEN)
@@ -129,8 +129,8 @@ def _rejoin(rule_input: RuleInput, plan: Plan, node: NodePlan, excluded: list[st
         yield Action(
             name, "you", f"check that {named(name)} works; it has no shard copies yet", "an operator approves it"
         )
-    for key in reversed(excluded):
-        yield _restore(rule_input, name, key, until=_GREEN if key == excluded[0] else "")
+    if excluded:
+        yield _restore(rule_input, name, excluded, until=_GREEN)
     if rule_input.cluster.traffic_hook is not None:
         yield Action(name, "load balancer", f"add {named(name)}")
 

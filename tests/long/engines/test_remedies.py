@@ -77,14 +77,11 @@ async def test_opensearch() -> None:
         await managed.rest(*new_index("docs", shards=2, replicas=1))
         await managed.fill("docs", 600)
         await managed.rest(*persistent(**{UNKNOWN_LATER: "20s"}))
-        await managed.rest(*new_index("keeps", replicas=1, **{UNKNOWN_TO_INDICES: ["dvd"]}))
-        await managed.fill("keeps", 3)
         await disks_above_the_watermark(managed)
         await a_running_snapshot(managed)
         settings = await managed.settings()
         await a_copy_that_cannot_leave_during_the_evacuation(managed)
         await an_archived_setting(managed, settings)
-        await an_archived_setting_of_an_index(managed)
 
 
 async def disks_above_the_watermark(managed: ManagedCluster) -> None:
@@ -160,11 +157,27 @@ async def a_copy_that_cannot_leave_during_the_evacuation(managed: ManagedCluster
     await managed.rest("PUT", "/_cluster/settings", {"transient": dict.fromkeys(limits)})
     await driving
     await managed.rest(*request_in(await remedy_of_the_failure(managed, task, pinned)))
+    await an_index_that_upgraded_nodes_refuse(managed, task)
     await managed.service.retry(task.id)
     await managed.drive()
     done = await managed.service.task(task.id)
-    assert (done.status, done.execute_times) == (TaskStatus.SUCCESS, 2), done.fail_message
+    assert (done.status, done.execute_times) == (TaskStatus.SUCCESS, 3), done.fail_message
     assert {str(node.version) for node in await managed.real.engine.nodes()} == {"3.4.0"}
+
+
+async def an_index_that_upgraded_nodes_refuse(managed: ManagedCluster, task: Task) -> None:
+    """It is made after the check. The engine allows its move to an upgraded node, and the move fails."""
+    say("---- no_removed_settings, during the task ----")
+    await managed.rest(*new_index("keeps", replicas=1, **{UNKNOWN_TO_INDICES: ["dvd"]}))
+    await managed.fill("keeps", 3)
+    await managed.service.retry(task.id)
+    await managed.drive()
+    assert "but has moved none" in ((await managed.service.task(task.id)).fail_message or "")
+    assert any("failing shard" in log.read_text("utf-8") for log in managed.real.home.glob("nodes/*/*/logs/*.log"))
+    (found,) = (one for one in (await managed.check(_TARGET, _DRAIN)).blocking if one.evidence == UNKNOWN_TO_INDICES)
+    for ask in ways(found.remedy)[0].requests:
+        await managed.rest(*ask)
+    await managed.stable()
 
 
 async def index_that_waits(managed: ManagedCluster) -> str:
@@ -187,6 +200,7 @@ async def remedy_of_the_failure(managed: ManagedCluster, task: Task, pinned: str
     (finding,) = findings
     assert (finding["rule"], finding["subject"].split(" on ")[0]) == ("drain_can_end", f"{pinned}[0]")
     assert "filter" in finding["evidence"]
+    assert "exclude._id" not in finding["remedy"], "that is the task's own exclusion"
     assert (await managed.settings())["transient"] == {}, "the failed task restored the settings"
     return str(finding["remedy"])
 
@@ -211,19 +225,23 @@ async def an_archived_setting(managed: ManagedCluster, before: dict[str, Any]) -
     await managed.passes(_NEXT, _DRAIN)
 
 
-async def an_archived_setting_of_an_index(managed: ManagedCluster) -> None:
+async def test_an_archived_setting_of_an_index_is_removed() -> None:
     async def found() -> list[str]:
-        findings = (await managed.check(_NEXT, _DRAIN)).findings
+        findings = (await managed.check(_NEXT, _IN_PLACE)).findings
         return [one.remedy for one in findings if f"archived.{UNKNOWN_TO_INDICES}" in one.evidence]
 
-    say("---- an archived setting of an index ----")
-    (remedy,) = await found()
-    for ask in ways(remedy)[0].requests:
-        await managed.rest(*ask)
-    await managed.green()
-    assert await found() == []
-    await managed.rest(*index_settings("keeps", {"index.refresh_interval": "2s"}))
-    assert (await managed.rest("GET", "/keeps/_count"))["count"] == DOCUMENTS
+    async with real_cluster(_SOURCE, count=1) as real, managed_cluster(real) as managed:
+        for ask in filled("keeps", **{UNKNOWN_TO_INDICES: ["dvd"]}):
+            await managed.rest(*ask)
+        await install(managed, real.nodes[0].name, _TARGET)
+        await managed.green()
+        (remedy,) = await found()
+        for ask in ways(remedy)[0].requests:
+            await managed.rest(*ask)
+        await managed.green()
+        assert await found() == []
+        await managed.rest(*index_settings("keeps", {"index.refresh_interval": "2s"}))
+        assert (await managed.rest("GET", "/keeps/_count"))["count"] == DOCUMENTS
 
 
 async def test_a_runbook_is_followed_and_an_old_index_becomes_read_only() -> None:
@@ -292,11 +310,26 @@ async def test_elasticsearch() -> None:
         await managed.rest("PUT", "/old/_doc/1", {"kept": "yes"})
         await managed.rest("POST", "/shut/_close")
         await a_closed_index(managed)
-        task = await managed.upgrade("elasticsearch:7.10.2", _DRAIN)
-        await managed.drive()
+        asked = UpgradeRequest(managed.cluster_id, "elasticsearch:7.10.2", _DRAIN, policy=Policy(canary=True))
+        task = await managed.service.upgrade(asked)
+        driving = asyncio.create_task(managed.drive())
+        await a_canary_with_a_new_id_takes_no_copy(managed, task)
+        await driving
         done = await managed.service.task(task.id)
         assert done.status is TaskStatus.SUCCESS, done.fail_message
         await an_index_from_two_majors_back(managed)
+
+
+async def a_canary_with_a_new_id_takes_no_copy(managed: ManagedCluster, task: Task) -> None:
+    async with asyncio.timeout(300):
+        while "approval" not in ((await managed.service.task(task.id)).blocked_by or ""):  # noqa: ASYNC110
+            await asyncio.sleep(1)
+    await managed.rest(*new_index("meanwhile", shards=3))
+    await managed.green()
+    holders = {copy["node"] for copy in await managed.copies("meanwhile")}
+    await managed.rest("DELETE", "/meanwhile")
+    await managed.service.approve(task.id)
+    assert holders == set(task.total[1:])
 
 
 async def a_closed_index(managed: ManagedCluster) -> None:

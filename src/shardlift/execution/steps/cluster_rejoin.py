@@ -53,7 +53,7 @@ async def cluster_rejoin(ctx: StepContext) -> Outcome:
         await _approved(ctx, member)
         waited[APPROVED_AT] = ctx.clock.now().isoformat()  # the time before it says nothing about later nodes
         await ctx.report(waited)
-    # Shards can only recover on the node without its exclusions: by id, and for a canary by name too.
+    # Shards can only recover on the node without its exclusion: by id, or for a canary by name.
     notes += [*await ctx.undo_log.restore(key=EXCLUDE_ID), *await ctx.undo_log.restore(key=EXCLUDE_NAME)]
     status = await _stable(ctx, waited)
     await ctx.count_recoveries()
