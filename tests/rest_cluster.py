@@ -279,7 +279,7 @@ def filtered(value: object, paths: list[list[str]]) -> object:
     return found
 
 
-class _Server(ThreadingHTTPServer):
+class QuietServer(ThreadingHTTPServer):
     daemon_threads = True
 
     def handle_error(self, request: Any, client_address: Any) -> None:
@@ -315,7 +315,7 @@ def serving(cluster: RestCluster) -> Iterator[str]:
         def log_message(self, *_: object) -> None:
             """Keep stderr clean."""
 
-    with _Server(("127.0.0.1", 0), Handler) as server:
+    with QuietServer(("127.0.0.1", 0), Handler) as server:
         thread = Thread(target=server.serve_forever, args=(0.05,), daemon=True)
         thread.start()
         try:

@@ -25,6 +25,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -256,6 +257,13 @@ class Rack:
         printed = done.stdout.decode()
         assert done.returncode == 0, f"{name}: {script!r} ended with {done.returncode}: {printed}{done.stderr.decode()}"
         return printed
+
+    def edit(self, name: str, command: str, *lines: str) -> None:
+        """Run a command that opens an editor in a terminal, and write these lines there."""
+        editor = f"#!/bin/sh\nfor file; do :; done\nprintf '%s\\n' {shlex.join(lines)} >\"$file\"\n"
+        self.run(name, "sudo install -m 755 /dev/stdin /usr/local/bin/editor", editor.encode())
+        done = self.ssh(name, "-tt", command, stdin=subprocess.DEVNULL, capture_output=True)
+        assert done.returncode == 0, done.stdout
 
     def _port(self, name: str, state: str) -> None:
         self._do(f"ip link set dev {name} {state}")

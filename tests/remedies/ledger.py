@@ -34,7 +34,8 @@ _RUNBOOK = f"{_REAL}test_a_runbook_is_followed_and_an_old_index_becomes_read_onl
 _LINE = "long/hosts/test_printed_line.py::test_the_printed_line_upgrades_a_host_and_starts_its_engine_once"
 _UNIT = f"{_HOSTS}test_a_unit_that_would_not_start_does_afterwards"
 _MODULE = "the archives for tests lack the module {}"
-_NO_TEST = "it could run here, but no test does it yet"
+_AGENT = "long/hosts/test_agent.py::"
+_REBUILD = "long/engines/test_reindexing.py::test_the_remedies_of_a_taken_name_and_of_a_block_that_stays"
 
 LEDGER: dict[str, Tried | Untried] = {
     # Requests of rules
@@ -68,7 +69,7 @@ LEDGER: dict[str, Tried | Untried] = {
     "remedies._enable": Tried(2),
     "remedies._filter": Tried(3, but="a list that has the task's own node, which unit/test_remedies.py has"),
     "remedies._shards_limit": Tried(2),
-    "removed_settings._archived": Tried(1, _UPGRADED),
+    "removed_settings._archived": Tried(1, f"{_REAL}test_an_archived_setting_of_an_index_is_removed"),
     "removed_settings._removed_from_indices": Untried(1, "it needs the plugin k-NN, which fits no release of ours"),
     "removed_settings._while_closed": Tried(3),
     "replica_balance.balance_findings": Tried(1),
@@ -78,18 +79,20 @@ LEDGER: dict[str, Tried | Untried] = {
     "zones._awareness_finding": Tried(2, f"{_CASES}test_awareness_can_be_turned_on_and_off_after_a_move"),
     "zones.zone_ceiling": Tried(1),
     # Requests of rebuilds, tasks and the runbook
-    "clusters.role": Untried(3, f"long/engines/test_roles.py loads the roles themselves; of the requests, {_NO_TEST}"),
+    "clusters.role": Tried(
+        3, "long/engines/test_roles.py::test_the_printed_requests_make_a_user_that_may_read_but_not_write"
+    ),
     "note._requests": Tried(
         2,
         "long/hosts/test_faults.py::test_a_stranger_finishes_the_node_while_shardlift_is_lost",
         but="the upgrade mode, which needs x-pack-ml",
     ),
     "reindexing._UNFOLLOW": Untried(4, _MODULE.format("x-pack-ccr")),
-    "reindexing._begun": Untried(1, _NO_TEST),
+    "reindexing._begun": Tried(1, _REBUILD),
     "reindexing._content": Tried(2, but="a name that is too long"),
     "reindexing._kind": Untried(2, _MODULE.format("searchable-snapshots, and frozen-indices")),
     "reindexing._state": Tried(3),
-    "reindexing._undo": Untried(1, _NO_TEST),
+    "reindexing._undo": Tried(1, _REBUILD),
     "runbook._move_last_copies": Tried(1, _RUNBOOK),
     "runbook._put": Tried(1, _RUNBOOK),
     "runbook._rejoin": Tried(1, _RUNBOOK),
@@ -103,17 +106,21 @@ LEDGER: dict[str, Tried | Untried] = {
     "by_hand._steps": Tried(8, _LINE, but="elasticsearch-oss, whose packages we cannot get"),
     "by_hand.restart_instruction": Tried(1, _UNIT, but="the units of Wazuh and Graylog"),
     "by_hand.upgrade_commands": Tried(1, _LINE),
-    "cluster_lead._repairs": Untried(2, _NO_TEST),
+    "cluster_lead._repairs": Tried(2, f"{_HOSTS}test_the_commands_of_the_page_show_why_an_engine_ended_and_start_it"),
     "hosts._install": Tried(2, f"{_HOSTS}test_the_printed_lines_install_the_agent_and_its_right"),
-    "installation.sh": Tried(1, "long/hosts/test_agent.py::test_a_masked_and_a_missing_unit_are_named"),
+    "installation.sh": Tried(1, f"{_AGENT}test_a_masked_and_a_missing_unit_are_named"),
     "next_start._password_found": Tried(2, _UNIT),
     "next_start.host_quiet": Tried(2, _UNIT),
-    "packages.sh": Untried(2, _NO_TEST),
-    "rehearsal.sh": Untried(1, _NO_TEST),
+    "packages.sh": Tried(
+        2,
+        f"{_AGENT}test_staging_names_the_command_that_installs_and_removes_other_packages",
+        but="rpm --import, for which only the operator has the key",
+    ),
+    "rehearsal.sh": Tried(1, f"{_AGENT}test_a_rehearsal_meets_the_sandbox_of_the_new_package"),
     "settle.sh": Untried(1, "it repeats a command that has just failed, so that a person sees why"),
     "spare_fit._folder": Tried(2, f"{_HOSTS}test_a_spare_host_gets_the_folders_that_a_node_needs"),
     "spare_fit.misfits": Untried(1, "the hosts of the tests share one kernel, so sysctl would change this machine"),
-    "ssh.sudo": Untried(1, _NO_TEST),
+    "ssh.sudo": Tried(1, f"{_AGENT}test_sudo_needs_no_terminal_after_the_printed_line"),
     "task_lead._remedies": Untried(1, "it only searches files"),
     # Commands on Shardlift's own machine
     "addresses.fingerprint": Tried(1, f"{_SHELL}test_the_fingerprint_of_openssl_is_understood"),

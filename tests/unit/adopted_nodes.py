@@ -5,11 +5,13 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
 from threading import Thread
 from typing import Any
 
 import pytest
+
+from tests.rest_cluster import QuietServer
 
 # Node names may have any form.
 NAMES = ("data 1", "données-2", "data-3")
@@ -30,7 +32,7 @@ class FakeCluster:
     ) -> None:
         self.uuid = uuid
         self.silent, self.rack, self.members = silent, rack, [name for name in NAMES if name not in down]
-        self.servers = {name: ThreadingHTTPServer(("127.0.0.1", 0), self._handler(name)) for name in NAMES}
+        self.servers = {name: QuietServer(("127.0.0.1", 0), self._handler(name)) for name in NAMES}
         self.addresses = {name: f"127.0.0.1:{server.server_port}" for name, server in self.servers.items()}
         self.logins: set[str | None] = set()
         self.asked: list[str] = []

@@ -11,12 +11,14 @@ from typing import Any
 import pytest
 
 from shardlift.errors import BusyError, NotFoundError, UsageError
-from shardlift.model import Access, NewHost, Policy, SnapshotSettings, TaskStatus
+from shardlift.model import REBALANCE, Access, NewHost, Policy, SnapshotSettings, TaskStatus
 from shardlift.server.backends import open_home_service
 from shardlift.service.requests import MigrateRequest, ReplaceRequest, UpgradeRequest
 from shardlift.settings import Settings
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import access_of, seal_access
+from shardlift.store.journal import Journal
+from tests.remedies.reading import commands
 from tests.samples import make_image, make_task
 from tests.unit.adopted_nodes import NAMES, FakeCluster, start
 from tests.unit.engine_servers import unused_url
@@ -114,6 +116,26 @@ async def test_a_cluster_that_takes_a_name_inherits_nothing(start: Callable[...,
         assert ((await service.tasks(new.id)).total, await service.upgrade_paths.of_cluster(new)) == (0, ())
         with pytest.raises(NotFoundError):
             await service.retry("t1")
+
+
+def test_a_cluster_with_settings_of_ours_gives_up_its_name_after_the_printed_command(
+    shardlift: Command, start: Callable[..., FakeCluster], fast_home: Path
+) -> None:
+    async def leave_a_setting() -> None:
+        async with open_home_service(Settings(home=fast_home)) as service:
+            old = await service.cluster("search")
+            await service.store.add_task(make_task(old, make_image("9.1.0"), id="t1", status=TaskStatus.FAILED))
+            journal = Journal(service.store.database, await service.leases.claim(old.id))
+            await journal.add_change("t1", "value", layer="persistent", key=REBALANCE, before=None, ours="none")
+            await service.leases.release(journal.lease)
+
+    shardlift("cluster", "adopt", "search", start().url)
+    asyncio.run(leave_a_setting())
+    adopt = ("cluster", "adopt", "search", start(uuid="another").url, "--replace")
+    code, _, err = shardlift(*adopt)
+    assert (code != 0, REBALANCE in err) == (True, True), err
+    assert shardlift(*commands(" ".join(err.split()))[0].split()[1:])[0] == 0
+    assert shardlift(*adopt)[0] == 0
 
 
 async def test_without_the_stored_id_the_nodes_tell_clusters_apart(

@@ -14,9 +14,11 @@ import pytest
 from shardlift.clock import SystemClock
 from shardlift.demo.client import Call, ClusterClient
 from shardlift.engine.rest import open_engine
+from shardlift.errors import RefusedError, ShardliftError
 from shardlift.execution.reindexing import Reindexing
 from shardlift.model import Rebuild
 from tests.engine.cluster import RealCluster, real_cluster, shared_images
+from tests.engine.managed_cluster import request_in
 from tests.engine.reindex_module import images_with_reindex
 
 DOCUMENTS = 3_000
@@ -88,6 +90,34 @@ async def test_a_rebuilt_index_has_all_documents_and_its_shape(
         assert (await ask(client, "GET", "/library/_count"))["count"] == DOCUMENTS + 1
         assert (await ask(client, "GET", "/recent/_count"))["count"] == 1
         await roll_over(real, client)
+
+
+async def test_the_remedies_of_a_taken_name_and_of_a_block_that_stays() -> None:
+    async with (
+        real_cluster("elasticsearch:8.19.21", count=1) as real,
+        ClusterClient([real.nodes[0].url], timeout_s=60, deadline_s=60) as client,
+    ):
+        await fill(client)
+        wanted, begun = Rebuild("books", "rebuilt-7-books"), asyncio.Event()
+        work = Reindexing(real.engine, SystemClock(), lambda: None, lambda _, total: begun.set() if total else None)
+        await ask(client, "PUT", f"/{wanted.new}")
+        with pytest.raises(RefusedError, match="another index has it") as taken:
+            await work.rebuild(wanted)
+        await ask(client, *request_in(taken.value.remedy))
+
+        work._rate = 200
+        working = asyncio.create_task(work.rebuild(wanted))
+        await asyncio.wait({working, asyncio.create_task(begun.wait())}, return_when=asyncio.FIRST_COMPLETED)
+        await ask(client, "PUT", "/_cluster/settings", {"persistent": {"cluster.blocks.read_only": True}})
+        with pytest.raises(ShardliftError, match="may still refuse writes") as left:
+            await working
+        await ask(client, "PUT", "/_cluster/settings", {"persistent": {"cluster.blocks.read_only": None}})
+        assert not (await client.call(Call("PUT", "/books/_doc/new", b"{}"))).ok
+        await ask(client, *request_in(left.value.remedy))
+        await ask(client, "PUT", "/books/_doc/new", {"title": "written after the remedy"})
+
+        await Reindexing(real.engine, SystemClock(), lambda: None, lambda *_: None).rebuild(wanted)
+        assert (await ask(client, "GET", f"/{wanted.new}/_count"))["count"] == DOCUMENTS + 1
 
 
 async def roll_over(real: RealCluster, client: ClusterClient) -> None:

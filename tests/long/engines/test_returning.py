@@ -19,6 +19,7 @@ from shardlift.settings import Settings
 from tests.engine.blocking_states import ALLOCATION, PIN, index_settings, new_index, persistent
 from tests.engine.cluster import real_cluster, say
 from tests.engine.managed_cluster import ManagedCluster, managed_cluster, request_in
+from tests.remedies.reading import commands
 
 pytestmark = pytest.mark.timeout(1800)
 
@@ -89,6 +90,7 @@ async def test_copies_return() -> None:
         await managed.fill("books", _DOCUMENTS)
         await settings_that_hold_a_green_index(cluster)
         await a_restart_with_surprises(cluster)
+        await a_member_at_another_address(cluster)
         await a_canary_that_keeps_replicas_away(cluster)
         assert await cluster.documents("books") == _DOCUMENTS
 
@@ -156,6 +158,27 @@ async def another_address(cluster: Adopted, node: Node) -> str:
     real.yml(node).write_text("".join(changed), "utf-8")
     await real.driver.start(node)
     return address
+
+
+async def a_member_at_another_address(cluster: Adopted) -> None:
+    """It has moved before its turn. The failure says to adopt the cluster again, and then to retry."""
+    managed, (first, moved, _) = cluster.managed, cluster.managed.real.nodes
+    task = await managed.service.move(RestartRequest(cluster.cluster_id, "node", first.name, Policy(by_hand=True)))
+    await managed.real.stop(moved)
+    await another_address(cluster, moved)
+    await managed.green()
+    await managed.drive()
+    failed = await managed.service.task(task.id)
+    (adopt,) = commands(failed.steps_of(first.name)[6].desc)[:1]
+    *words, name, url = adopt.split()
+    assert words == ["shardlift", "cluster", "adopt"]
+    await managed.service.adoption.adopt(failed.project_id, name, Access((url,)))
+    await managed.service.retry(task.id)
+    async with cluster.driven() as driving:
+        await cluster.stop(task, first.name)
+        await managed.real.driver.start(first)
+        await driving
+    assert (await managed.service.task(task.id)).status is TaskStatus.SUCCESS
 
 
 async def a_canary_that_keeps_replicas_away(cluster: Adopted) -> None:

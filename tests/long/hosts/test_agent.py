@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import subprocess
 import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
@@ -25,6 +26,7 @@ from shardlift.model import PluginSeen, Rehearsal, SshLogin
 from tests.hosts.packages import OPENSEARCH_PLUGIN as PLUGIN
 from tests.hosts.packages import fakes, rpms
 from tests.hosts.rack import Rack
+from tests.remedies.reading import commands
 
 SOURCE = "/etc/apt/sources.list.d/local.list"
 UNIT, PACKAGE, OLD, NEW = "opensearch.service", "opensearch", "2.19.4", "3.4.0"
@@ -276,7 +278,10 @@ async def test_a_rehearsal_meets_the_sandbox_of_the_new_package(agent, host):
     failed = await agent.rehearse(UNIT, PACKAGE, NEW, await options(agent, NEW))
     assert (failed.starts, "lets it only read /usr/local/data" in failed.cause) == (False, True), failed.cause
     assert cause(await agent.rehearse(UNIT, PACKAGE, OLD, {})) is None
-    host.run("h1", move.format("/var/lib/opensearch"))
+    edit, _, lines = failed.cause.partition("; run ")[2].partition(", and add ")
+    host.edit("h1", f"sudo {edit}", *lines.split(maxsplit=1))
+    assert cause(await agent.rehearse(UNIT, PACKAGE, NEW, await options(agent, NEW))) is None
+    host.run("h1", f"sudo systemctl revert -q {UNIT}; " + move.format("/var/lib/opensearch"))
     await agent.tidy("task-1")
 
 
@@ -383,6 +388,36 @@ async def test_staging_names_what_is_wrong_with_the_source(agent, host, fault):
         host.run("h1", repair)
 
 
+OTHER_PACKAGES = f"""
+set -e
+mkdir /tmp/other && cd /tmp/other
+build() {{
+    mkdir -p $1/DEBIAN
+    printf 'Package: %s\\nVersion: 9.9.8\\nArchitecture: all\\nMaintainer: a\\nDescription: a\\n%b' $1 "$2" \\
+        >$1/DEBIAN/control
+    dpkg-deb --root-owner-group -b $1 $1.deb >/dev/null
+    cat $1/DEBIAN/control
+    printf 'Filename: ./%s\\nSize: %s\\nSHA256: %s\\n\\n' $1.deb $(stat -c %s $1.deb) $(sha256sum <$1.deb | cut -c-64)
+}}
+{{ build needed; build hindering; build opensearch 'Depends: needed\\nConflicts: hindering\\n'; }} >Packages
+sudo dpkg -i hindering.deb
+sudo cp {SOURCE} /root
+echo 'deb [trusted=yes] file:/tmp/other ./' | sudo tee {SOURCE}
+"""
+
+
+async def test_staging_names_the_command_that_installs_and_removes_other_packages(agent, host):
+    host.run("h1", OTHER_PACKAGES)
+    try:
+        with pytest.raises(DriverError, match="would also install") as error:
+            await agent.stage(PACKAGE, "9.9.8")
+        host.run("h1", f"sudo {error.value.remedy.removeprefix('run: ')}", b"y\n")
+        await agent.stage(PACKAGE, "9.9.8")
+    finally:
+        host.run("h1", f"sudo mv /root/local.list {SOURCE} && sudo apt-get -qq update")
+        await agent.tidy("task-1")
+
+
 async def test_staging_waits_for_another_package_manager(agent, host):
     host.run("h1", LOCK, LOCKS)
     staging = asyncio.create_task(agent.stage(PACKAGE, NEW))
@@ -447,6 +482,17 @@ async def test_root_follows_no_link_that_the_engine_s_user_has_made(agent, host)
     assert "root" in host.run("h1", "sudo cat /etc/shadow")
     host.run("h1", "sudo rm /etc/opensearch/a.yml /etc/opensearch/folder")
     await agent.tidy("task-3")
+
+
+async def test_sudo_needs_no_terminal_after_the_printed_line(agent, host):
+    host.run("h1", "sudo sed -i '1i Defaults requiretty' /etc/sudoers")
+    with pytest.raises(DriverError, match="requires a terminal") as error:
+        await agent.host.as_root(["id"], timeout_s=30)
+    command, line = commands(error.value.remedy)
+    editor = f"#!/bin/sh\nfor file; do :; done\necho '{line}' >$file\n"
+    host.run("h1", "install -m 755 /dev/stdin /tmp/editor", editor.encode())
+    assert host.ssh("h1", "-tt", f"sudo EDITOR=/tmp/editor {command}", stdin=subprocess.DEVNULL).returncode == 0
+    assert (await agent.host.as_root(["id"], timeout_s=30)).code == 0
 
 
 async def test_one_line_in_the_sudoers_file_is_enough(agent, host):

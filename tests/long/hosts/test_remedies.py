@@ -15,6 +15,7 @@ import pytest
 from shardlift.hosts.agent import AGENT
 from shardlift.model import Policy
 from shardlift.planning.by_hand import restart_instruction
+from shardlift.service.monitor import Reading
 from tests.hosts.books import SPARE, Books
 from tests.hosts.upgrades import adopt, log_in
 from tests.long.hosts.test_replacements import give_certificate, spare
@@ -22,6 +23,10 @@ from tests.long.hosts.test_restarts import _PASSWORD
 from tests.observations import NAMES, member
 from tests.quick_start import Shardlift, command
 from tests.remedies.reading import commands
+from tests.samples import START
+from tests.unit.test_page_views import GREEN, ONE, TWO
+from tests.unit.test_products import OTHER, USUAL, nodes
+from tests.unit.test_products import commands as commands_of_the_page
 
 __all__ = ["spare"]
 
@@ -62,11 +67,20 @@ def test_a_unit_that_would_not_start_does_afterwards(
 
     rack.run("h1", _PASSWORD)
     (remedy,) = remedies(fast_home, "set-environment", *reboot)
-    section, setting = remedy.rpartition("then ")[2].replace("=FILE", "=/etc/opensearch.secret").split()
-    editor = f"#!/bin/sh\nprintf '%s\\n' '{section}' {setting} >\"$1\"\n"
-    rack.run("h1", "sudo install -m 755 /dev/stdin /usr/local/bin/editor", editor.encode())
-    assert rack.ssh("h1", "-tt", commands(remedy)[0], stdin=subprocess.DEVNULL).returncode == 0
+    rack.edit(
+        "h1", commands(remedy)[0], *remedy.rpartition("then ")[2].replace("=FILE", "=/etc/opensearch.secret").split()
+    )
     assert remedies(fast_home, "KEYSTORE_PASS", *reboot) == []
+
+
+def test_the_commands_of_the_page_show_why_an_engine_ended_and_start_it(fake_books: Books) -> None:
+    fake_books.rack.run("h1", "sudo systemctl stop opensearch")
+    for place in (OTHER, USUAL):
+        look, *start = commands_of_the_page(Reading(START, GREEN, nodes(place, ONE, TWO)))
+        assert "Stopped opensearch" in fake_books.rack.run("h1", look)
+    fake_books.rack.run("h1", *start)
+    fake_books.wait()
+    assert fake_books.rack.run("h1", "systemctl is-active opensearch").strip() == "active"
 
 
 def test_a_spare_host_gets_the_folders_that_a_node_needs(

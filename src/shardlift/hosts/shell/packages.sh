@@ -241,8 +241,9 @@ stage() {
 
 download_deb() {
     others=$(apt-get -s -y --allow-change-held-packages --allow-downgrades install "$package=$version" 2>/dev/null |
-        awk -v own="$package" '/^(Inst|Remv) / && $2 != own { print $2 }' | sort -u | xargs)
-    test -z "$others" || fail "$package $version would also install or remove: $others" "run: apt-get install $others"
+        awk -v own="$package" '/^(Inst|Remv) / && $2 != own { print $2 ($1 == "Remv" ? "-" : "") }' | sort -u | xargs)
+    test -z "$others" || # to apt-get install, a final - means to remove
+        fail "$package $version would also install, or with - remove: $others" "run: apt-get install $others"
     size=$(apt-cache show "$package=$version" | sed -n 's/^Size: //p' | head -n 1)
     room "$PACKAGES" "$size" "the package"
     output=$(cd "$work" && apt-get download "$package=$version" 2>&1 </dev/null)
