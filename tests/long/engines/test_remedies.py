@@ -312,6 +312,7 @@ async def test_elasticsearch() -> None:
         await a_closed_index(managed)
         asked = UpgradeRequest(managed.cluster_id, "elasticsearch:7.10.2", _DRAIN, policy=Policy(canary=True))
         task = await managed.service.upgrade(asked)
+        managed.tasks_made += 1
         driving = asyncio.create_task(managed.drive())
         await a_canary_with_a_new_id_takes_no_copy(managed, task)
         await driving
