@@ -20,12 +20,12 @@ from hypothesis import HealthCheck, settings
 
 # Fixtures import the server and the simulator when a test needs them. So a run of one quick test starts at once.
 if TYPE_CHECKING:
-    from shardlift.cli.client import Application
-    from tests.api_client import ApiClient
-    from tests.api_world import World
-    from tests.worlds import Lab
+    from shardlift.cli.connection.client import Application
+    from tests.support.api.api_client import ApiClient
+    from tests.support.api.api_world import World
+    from tests.support.clusters.worlds import Lab
 
-pytest_plugins = ("tests.needs",)  # skips what this machine cannot run, and says so at the end
+pytest_plugins = ("tests.support.needs",)  # skips what this machine cannot run, and says so at the end
 
 # Simulated upgrades make many short-lived objects, and rarer collections make them a fifteenth faster.
 gc.freeze()
@@ -66,7 +66,7 @@ def on_database(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch)
     if getattr(request, "param", "sqlite") == "sqlite":
         yield
         return
-    from tests import postgresql
+    from tests.support.databases import postgresql
 
     urls: dict[Path, str] = {}
     monkeypatch.setattr(postgresql, "urls", urls)
@@ -103,8 +103,8 @@ def shardlift(
     fast_home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> Callable[..., tuple[int, Any, str]]:
     """Run a command on a home of its own. Returns exit code, stdout (parsed with --json) and stderr."""
+    from shardlift.cli.connection.session import Session
     from shardlift.cli.main import run
-    from shardlift.cli.session import Session
 
     monkeypatch.setenv("SHARDLIFT_HOME", str(fast_home))
     for name in ("SHARDLIFT_URL", "SHARDLIFT_TOKEN"):
@@ -122,8 +122,8 @@ def shardlift(
 @pytest.fixture(scope="session")
 def home_of_books(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A home that has the simulated cluster `books`. Tests copy it, because it takes longer to make than to use."""
+    from shardlift.cli.connection.session import Session
     from shardlift.cli.main import run
-    from shardlift.cli.session import Session
 
     home = tmp_path_factory.mktemp("books")
     options = ("--image", "opensearch:2.19.4", "--driver", "sim", "--data", "10MiB", "--speed", "5000")
@@ -148,7 +148,7 @@ def books(
 @pytest.fixture
 async def lab(fast_home: Path, request: pytest.FixtureRequest) -> AsyncIterator[Lab]:
     """A simulated cluster behind a real service. `@pytest.mark.lab(...)` has the arguments of `open_lab`."""
-    from tests.worlds import open_lab
+    from tests.support.clusters.worlds import open_lab
 
     marker = request.node.get_closest_marker("lab")
     async with open_lab(fast_home, **(marker.kwargs if marker else {})) as made:
@@ -158,9 +158,9 @@ async def lab(fast_home: Path, request: pytest.FixtureRequest) -> AsyncIterator[
 @pytest_asyncio.fixture(scope="session", loop_scope="session")
 async def api() -> AsyncIterator[ApiClient]:
     """The API that many tests share. They run in its event loop: `pytest.mark.asyncio(loop_scope="session")`."""
-    from shardlift.clock import SystemClock
     from shardlift.emulator.homes import temporary_home
-    from tests.api_client import open_api
+    from shardlift.system.clock import SystemClock
+    from tests.support.api.api_client import open_api
 
     unlimited = {"key_rate_per_s": 0, "refused_rate_per_s": 0, "cluster_lease_s": 100_000}
     with temporary_home() as home:
@@ -171,6 +171,6 @@ async def api() -> AsyncIterator[ApiClient]:
 @pytest_asyncio.fixture(loop_scope="session")
 async def world(api: ApiClient) -> World:
     """A new project with a cluster of its own."""
-    from tests.api_world import make_world
+    from tests.support.api.api_world import make_world
 
     return await make_world(api)

@@ -32,13 +32,13 @@ from rich.console import Console
 from rich.table import Table
 from sqlalchemy import update
 
+from shardlift.config.settings import Settings
 from shardlift.demo.server import serving
 from shardlift.emulator.homes import temporary_home
 from shardlift.model import Plan, Task, TaskKind, TaskStatus
 from shardlift.model.plan import NodePlan
 from shardlift.server.auth.signing import sign
 from shardlift.server.backends import open_home_service
-from shardlift.settings import Settings
 from shardlift.store.store import insert_task
 from shardlift.store.tables import step
 from shardlift.trials.cluster import TARGET, model_cluster

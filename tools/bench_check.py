@@ -19,8 +19,8 @@ from rich.console import Console
 from rich.table import Table
 
 from shardlift.model import AWARE_OF, ClusterSettings, Observation
-from shardlift.planning.dry_run import forecast
-from shardlift.planning.planner import draft_plan, plan_upgrade
+from shardlift.planning.plan.dry_run import forecast
+from shardlift.planning.plan.planner import draft_plan, plan_upgrade
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.simulator.engine import SimEngine
 from shardlift.simulator.parts import MIB

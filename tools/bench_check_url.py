@@ -15,7 +15,7 @@ from pathlib import Path
 
 from rich.console import Console
 from rich.table import Table
-from tests.rest_cluster import Member, RestCluster, serving
+from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 
 _COMMAND = Path(sys.executable).with_name("shardlift")
 _ASK_ALL_NODES = ("/_nodes", "/_tasks", "/_dangling", "/_stats", "/_recovery", "/_cat/shards")

@@ -15,14 +15,14 @@ from collections import Counter
 
 import structlog
 
+from shardlift.config.settings import Settings
 from shardlift.emulator.fault_requests import FaultRequest, Faults
 from shardlift.emulator.homes import temporary_home
 from shardlift.emulator.server import Shape, emulating
-from shardlift.logs import configure_logs
 from shardlift.model import Cluster, FaultKind, InstanceType, Simulation, Strategy, SubStep, Task, TaskStatus
-from shardlift.service.requests import CreateCluster, NodeGroup, UpgradeRequest
+from shardlift.model.requests import CreateCluster, NodeGroup, UpgradeRequest
 from shardlift.service.service import Service
-from shardlift.settings import Settings
+from shardlift.text.logs import configure_logs
 
 _OLD, _NEW = "opensearch:2.19.4", "opensearch:3.4.0"
 _LOOK_S = 5.0

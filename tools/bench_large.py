@@ -20,9 +20,9 @@ from typing import Any
 
 import httpx
 import psutil
-from tests.rest_cluster import Member, RestCluster, serving
+from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 
-from shardlift.cli.session import own_server
+from shardlift.cli.connection.session import own_server
 
 _POLL_S = 1.0
 

@@ -16,9 +16,9 @@ from pathlib import Path
 
 import asyncssh
 
-from shardlift.hosts.agent import HostAgent, digest
-from shardlift.hosts.remote import RemoteHosts
-from shardlift.hosts.ssh import SshHosts
+from shardlift.hosts.agent.systemd import HostAgent, digest
+from shardlift.hosts.ssh.commands import SshHosts
+from shardlift.hosts.ssh.driver import RemoteHosts
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import InstanceType, Node, SshLogin

@@ -19,27 +19,27 @@ from plain_upgrade import PlainUpgrade
 from rich.console import Console
 from rich.table import Table
 
-from shardlift.clock import Clock
+from shardlift.config.settings import Settings
 from shardlift.demo.client import Call, ClusterClient
 from shardlift.demo.load import must
 from shardlift.demo.run import ended_in_order
 from shardlift.demo.stage import DemoOptions, staged
 from shardlift.emulator.homes import temporary_home
 from shardlift.execution.executor import Event
-from shardlift.execution.runner import Runner
-from shardlift.logs import configure_logs
 from shardlift.model import Cluster, Image, Strategy, SubStep, Task, TaskStatus
-from shardlift.planning.eta import eta
-from shardlift.service.requests import UpgradeRequest
+from shardlift.model.requests import UpgradeRequest
+from shardlift.planning.estimates.eta import eta
 from shardlift.service.service import Service
-from shardlift.settings import Settings
 from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.parts import MIB
 from shardlift.store.sqlite_schema import migrate
+from shardlift.system.clock import Clock
+from shardlift.text.logs import configure_logs
 from shardlift.trials.cluster import IMAGES, PROJECT, TARGET, model_cluster, simulated
 from shardlift.trials.process import Process
 from shardlift.trials.scenario import IndexDraw, NodeDraw, Scenario
 from shardlift.trials.time import VirtualClock, run_virtual
+from shardlift.work.runner import Runner
 
 PLAIN, BARE = "plain drain", "bare in place"
 # How often the scripts ask: the documented one once a second, and the bare one as fast as the engine allows.

@@ -21,8 +21,8 @@ from urllib.parse import urlsplit
 import httpx
 import psutil
 
-from shardlift.cli.client import Client, Server
-from shardlift.cli.session import own_server
+from shardlift.cli.connection.client import Client, Server
+from shardlift.cli.connection.session import own_server
 
 _START_S = 120
 _FIRST_BYTES = 5000  # the first event has the whole page

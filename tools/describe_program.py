@@ -88,7 +88,7 @@ cluster nonsense
 
 def described() -> dict[str, Any]:
     """Return what the program offers that this process can import."""
-    from shardlift.settings import Settings  # noqa: PLC0415 - of the commit
+    from shardlift.service.service import Settings  # noqa: PLC0415 - of the commit
 
     run = import_module("shardlift.cli.main").run
     settings = {name: _plain(field.default) for name, field in Settings.model_fields.items()}

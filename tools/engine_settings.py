@@ -20,13 +20,13 @@ import httpx
 from jgo.maven import MavenContext
 from tests.engine.cluster import real_cluster, shared_images
 
-from shardlift.hosts import jvm
-from shardlift.hosts.translate import BOOTSTRAP
-from shardlift.hosts.yaml_settings import SettingsFile
+from shardlift.config.settings import load_settings
+from shardlift.hosts.configuration.translate import BOOTSTRAP
+from shardlift.hosts.configuration.yaml_settings import SettingsFile
+from shardlift.hosts.local import jvm
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind, Image, Version
-from shardlift.settings import load_settings
 
 ROOT = Path(__file__).parents[1]
 _CACHE = ROOT / ".cache" / "settings"

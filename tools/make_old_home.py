@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from earlier_release import python_of
-from tests.rest_cluster import Member, RestCluster, serving
+from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 
 ROOT = Path(__file__).parents[1]
 FOLDER = ROOT / "tests" / "data" / "homes"
@@ -37,8 +37,7 @@ WHERE step.status = 'SUCCESS' AND task.status = 'RUNNING' GROUP BY task_id"""
 _GROUP = f"""
 import asyncio
 from shardlift.server.backends import open_home_service
-from shardlift.service.requests import UpgradeRequest
-from shardlift.settings import Settings
+from shardlift.service.service import Settings, UpgradeRequest  # each release has them there
 
 async def queue():
     async with open_home_service(Settings()) as service:

@@ -11,11 +11,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
-from shardlift.clock import Clock
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
 from shardlift.hosts.protocol import Driver
 from shardlift.model import Cluster, CopyState, Health, Image, Node
+from shardlift.system.clock import Clock
 
 _ALLOCATION = "cluster.routing.allocation."
 _KEY = "plain-script"

@@ -14,9 +14,9 @@ from typing import Any
 
 from shardlift import errors, testing
 from shardlift.cli.main import COMMANDS, load
+from shardlift.config.settings import Settings
 from shardlift.planning.rules.lists import BATCH_RULES, NODE_RULES, PLAN_RULES
 from shardlift.server import errors as http_errors
-from shardlift.settings import Settings
 
 DOCS = Path(__file__).parents[1] / "docs"
 _GENERATED = re.compile(r"(<!-- generated: ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)

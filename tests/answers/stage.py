@@ -18,11 +18,11 @@ from unittest.mock import patch
 
 import httpx
 
-from shardlift.cache import Cache
 from shardlift.engine import snapshots
 from shardlift.engine.calls import Call
 from shardlift.engine.rest import RestEngine
 from shardlift.engine.transport import Transport
+from shardlift.system.cache import Cache
 from tests.answers.recording import (
     ADMIN,
     LOGINS,
@@ -35,7 +35,7 @@ from tests.answers.recording import (
     exchanges,
     facts_of,
 )
-from tests.certificates import trusting
+from tests.support.hosts.certificates import trusting
 
 _WAIT_S = 90
 

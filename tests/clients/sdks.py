@@ -22,7 +22,7 @@ from openstack.connection import Connection
 from openstack.resource import Resource
 from otcextensions import sdk
 
-from tests import needs
+from tests.support import needs
 
 _BUILT = Path(__file__).parents[2] / ".cache" / "clients"
 _ANSWER_S = 600

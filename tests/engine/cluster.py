@@ -13,16 +13,16 @@ from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from shardlift.config.settings import Settings
 from shardlift.demo.probe import Rates
 from shardlift.engine.rest import RestEngine, open_engine
 from shardlift.execution.executor import Event
-from shardlift.execution.runner import Runner
-from shardlift.hosts.local import LocalDriver
+from shardlift.hosts.local.driver import LocalDriver
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import Health, Image, InstanceType, Node
 from shardlift.service.service import Service
-from shardlift.settings import Settings
+from shardlift.work.runner import Runner
 
 _BOOT_TIMEOUT_S = 300
 _STOP_TIMEOUT_S = 60

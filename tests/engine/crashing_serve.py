@@ -13,10 +13,10 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
+from shardlift.config.settings import Settings
 from shardlift.execution.executor import Event
-from shardlift.logs import configure_logs
 from shardlift.server.serve import run
-from shardlift.settings import Settings
+from shardlift.text.logs import configure_logs
 
 
 def main(home: Path, points: Path) -> int:

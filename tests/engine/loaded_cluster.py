@@ -12,16 +12,16 @@ from typing import Any
 
 import httpx
 
+from shardlift.config.settings import load_settings
 from shardlift.demo.client import Call, ClusterClient
 from shardlift.demo.load import create_indices, load
 from shardlift.demo.stage import Probed, Stage, fetch, under_load
 from shardlift.errors import ShardliftError
 from shardlift.execution.executor import Event
 from shardlift.model import Cluster, InstanceType, Node, Strategy, Task, TaskStatus
+from shardlift.model.requests import CreateCluster, NodeGroup, UpgradeRequest
 from shardlift.server.app import create_app
 from shardlift.server.backends import open_home_service
-from shardlift.service.requests import CreateCluster, NodeGroup, UpgradeRequest
-from shardlift.settings import load_settings
 from tests.engine.cluster import RATES, real_home, runner_of, say
 
 OLD, NEW = "opensearch:2.19.4", "opensearch:2.19.5"

@@ -12,17 +12,18 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, TypeVar
 
-from shardlift.clock import SystemClock
+from shardlift.config.settings import Settings
 from shardlift.demo.client import Call, ClusterClient
 from shardlift.errors import RefusedError
 from shardlift.execution.executor import Event
 from shardlift.images.catalogue import Catalogue
 from shardlift.model import Cluster, ClusterStatus, Finding, Severity, Strategy, Task
+from shardlift.model.requests import UpgradeRequest
 from shardlift.server.real_backend import RealBackend
 from shardlift.service.opening import open_service
-from shardlift.service.requests import CheckReport, UpgradeRequest
 from shardlift.service.service import Service
-from shardlift.settings import Settings
+from shardlift.system.clock import SystemClock
+from shardlift.work.checking.reports import CheckReport
 from tests.engine.cluster import RealCluster, runner_of, say
 from tests.remedies.reading import Ask, ways
 

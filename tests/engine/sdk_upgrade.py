@@ -29,10 +29,10 @@ from shardlift.demo.client import Call, ClusterClient
 from shardlift.demo.stage import DemoOptions, Probed, Stage, staged, versions
 from shardlift.hosts.protocol import ProcessSeen
 from shardlift.model import Strategy
-from shardlift.service.profile import read_credentials, write_credentials
+from shardlift.service.home.profile import read_credentials, write_credentials
 from tests.engine import crashing_serve
 from tests.engine.cluster import say
-from tests.quick_start import FORKS
+from tests.support.quick_start import FORKS
 
 _POLL_S = 0.3
 _START_S = 300
@@ -246,6 +246,6 @@ def assert_served(seen: Probed[str]) -> None:
 
 
 def upgrade_of(stage: Stage) -> Any:
-    from shardlift.service.requests import UpgradeRequest  # noqa: PLC0415
+    from shardlift.model.requests import UpgradeRequest  # noqa: PLC0415
 
     return UpgradeRequest(cluster_id=stage.cluster.id, image=stage.target.id)

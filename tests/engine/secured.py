@@ -32,9 +32,9 @@ from shardlift.engine.roles import role_of
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind
-from tests import needs
-from tests.certificates import Authority, trusting
 from tests.engine.cluster import shared_images
+from tests.support import needs
+from tests.support.hosts.certificates import Authority, trusting
 
 _ANALYSIS = Path(__file__).with_name("EmailAnalysis.java")
 _USER = "nobody"

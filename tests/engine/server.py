@@ -12,13 +12,13 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from shardlift.cli.session import own_server
+from shardlift.cli.connection.session import own_server
 from shardlift.demo.client import ClusterClient
 from shardlift.demo.probe import Probe
 from shardlift.demo.verify import verify_probe
-from tests.certificates import trusting
 from tests.engine.cluster import RATES
 from tests.engine.secured import ADMIN
+from tests.support.hosts.certificates import trusting
 
 _START_S = 300
 

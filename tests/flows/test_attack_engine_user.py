@@ -11,11 +11,11 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from shardlift.config.home import prepare_home
 from shardlift.errors import DriverError, ShardliftError
-from shardlift.home import prepare_home
-from tests.attacks import SECRET, TRAPS, Outside, locked, outside, plant, release
-from tests.driver_fakes import FakeHost, open_home
 from tests.remedies.reading import commands
+from tests.support.hosts.attacks import SECRET, TRAPS, Outside, locked, outside, plant, release
+from tests.support.hosts.driver_fakes import FakeHost, open_home
 
 pytestmark = pytest.mark.needs("root")
 

@@ -14,8 +14,8 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.fuzzing import document
-from tests.live_server import NEW, Live, upgrading
+from tests.support.api.fuzzing import document
+from tests.support.api.live_server import NEW, Live, upgrading
 
 ANSWER_TIMEOUT_S = 60
 DEEP = 100_000

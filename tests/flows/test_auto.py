@@ -6,7 +6,7 @@ import pytest
 
 from shardlift.model import CopyState, Strategy, TaskStatus
 from shardlift.simulator.parts import MIB, IndexSpec
-from tests.worlds import Lab
+from tests.support.clusters.worlds import Lab
 
 VIRTUAL_TIME = True
 ALONE = 50 * MIB

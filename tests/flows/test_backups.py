@@ -10,13 +10,13 @@ from typing import IO
 
 import pytest
 
+from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
 from shardlift.execution.executor import Event
 from shardlift.model import Strategy, SubStep, Task, TaskStatus
-from shardlift.service.backups import Restored, back_up, restore
-from shardlift.settings import Settings
-from tests.postgresql import url_of
-from tests.worlds import Crash, Lab, once
+from shardlift.service.home.backups import Restored, back_up, restore
+from tests.support.clusters.worlds import Crash, Lab, once
+from tests.support.databases.postgresql import url_of
 
 VIRTUAL_TIME = True
 

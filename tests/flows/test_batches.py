@@ -10,7 +10,7 @@ import pytest
 from shardlift.errors import DriverError
 from shardlift.execution.executor import Event
 from shardlift.model import Policy, StepStatus, Strategy, TaskStatus
-from tests.worlds import Crash, Lab, once
+from tests.support.clusters.worlds import Crash, Lab, once
 
 VIRTUAL_TIME = True
 ZONES = ("zone-a", "zone-b", "zone-c")

@@ -11,7 +11,7 @@ import pytest
 
 from shardlift.model import SubStep
 from shardlift.trials.time import run_virtual
-from tests.eta_tasks import ORDERS, task_after, with_row
+from tests.support.clusters.eta_tasks import ORDERS, task_after, with_row
 
 TOOLS = Path(__file__).parents[2] / "tools"
 

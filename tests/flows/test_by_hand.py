@@ -23,7 +23,7 @@ from shardlift.model import (
 from shardlift.simulator.engine import SimEngine
 from shardlift.store.journal import Journal
 from shardlift.store.store import set_policy
-from tests.worlds import NEW, Lab
+from tests.support.clusters.worlds import NEW, Lab
 
 VIRTUAL_TIME = True
 BY_HAND = Policy(by_hand=True)

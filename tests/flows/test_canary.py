@@ -7,9 +7,9 @@ import pytest
 from shardlift.errors import BusyError
 from shardlift.execution.executor import Event
 from shardlift.model import EXCLUDE_NAME, Policy, StepStatus, Strategy, TaskStatus, WaitAction, WaitKind
-from shardlift.service.requests import UpgradeRequest
+from shardlift.model.requests import UpgradeRequest
 from shardlift.simulator.parts import IndexSpec
-from tests.worlds import NEW, Lab, once
+from tests.support.clusters.worlds import NEW, Lab, once
 
 VIRTUAL_TIME = True
 CANARY = Policy(canary=True)

@@ -54,7 +54,7 @@ def test_only_a_command_that_shows_the_version_asks_git_for_it(fast_home, monkey
 def test_the_log_has_what_libraries_log() -> None:
     code = """
 import logging
-from shardlift.logs import configure_logs
+from shardlift.text.logs import configure_logs
 configure_logs(as_json=True)
 try:
     secret = "hush"

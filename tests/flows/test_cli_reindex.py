@@ -9,10 +9,10 @@ import pytest
 
 from shardlift.errors import BusyError, EngineError, RefusedError
 from shardlift.model import EngineKind, Version
+from shardlift.model.requests import RestartRequest
 from shardlift.service.operations import OperationStatus
-from shardlift.service.requests import RestartRequest
 from shardlift.simulator.build import sim_image
-from tests.worlds import Crash, Lab
+from tests.support.clusters.worlds import Crash, Lab
 
 VIRTUAL_TIME = True
 

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from tests.quick_start import Shardlift
+from tests.support.quick_start import Shardlift
 
 TO = ("--to", "opensearch:3.4.0")
 

@@ -47,7 +47,7 @@ from openstack import exceptions
 from requests import Response
 
 from shardlift.model import Cluster, TaskKind, TaskStatus
-from tests.running_server import (
+from tests.support.api.running_server import (
     NEW,
     SAME,
     RunningServer,
@@ -57,7 +57,7 @@ from tests.running_server import (
     running_server,
     until,
 )
-from tests.terraform import Terraform
+from tests.support.api.terraform import Terraform
 
 WAIT_S = 0.05
 KEPT = ("id", "name", "ip", "azCode", "type")

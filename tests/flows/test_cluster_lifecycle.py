@@ -12,17 +12,17 @@ from typing import Any
 
 import pytest
 
+from shardlift.config.settings import Settings
 from shardlift.errors import BusyError, DriverError, UsageError
 from shardlift.hosts.protocol import Owner
 from shardlift.model import Cluster, ClusterStatus, InstanceType, Simulation
+from shardlift.model.requests import CreateCluster, NodeGroup, UpgradeRequest
 from shardlift.server.backends import open_backend
-from shardlift.service.clusters import ClusterMaker
+from shardlift.service.clusters.creation import ClusterMaker
 from shardlift.service.opening import open_service
-from shardlift.service.requests import CreateCluster, NodeGroup, UpgradeRequest
 from shardlift.service.service import Service
-from shardlift.settings import Settings
-from tests.empty_database import copy_database
-from tests.forked import exit_code, fork
+from tests.support.databases.empty_database import copy_database
+from tests.support.forked import exit_code, fork
 
 NEW = "opensearch:3.4.0"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from shardlift.model import RECOVERIES, Strategy
-from tests.worlds import Lab
+from tests.support.clusters.worlds import Lab
 
 VIRTUAL_TIME = True
 

@@ -17,10 +17,10 @@ import psutil
 import pytest
 
 from shardlift.errors import DriverError
-from shardlift.hosts.layout import NodePaths
-from shardlift.hosts.local import LocalDriver
-from shardlift.hosts.users import NodeUser, SystemUsers, account_name, find_user, node_user
-from tests.driver_fakes import FakeHost, open_home
+from shardlift.hosts.local.driver import LocalDriver
+from shardlift.hosts.local.layout import NodePaths
+from shardlift.hosts.local.users import NodeUser, SystemUsers, account_name, find_user, node_user
+from tests.support.hosts.driver_fakes import FakeHost, open_home
 
 pytestmark = pytest.mark.needs("root")
 
@@ -66,7 +66,7 @@ def reads(user: NodeUser, path: Path) -> bool:
 
 def test_many_callers_at_once_make_one_user(cluster_id: str, tmp_path: Path) -> None:
     code = (
-        "from pathlib import Path; from shardlift.hosts.users import SystemUsers;"
+        "from pathlib import Path; from shardlift.hosts.local.users import SystemUsers;"
         f"print(SystemUsers('', Path({str(tmp_path / 'users.lock')!r})).of_cluster({cluster_id!r}).uid)"
     )
     callers = [subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE) for _ in range(4)]

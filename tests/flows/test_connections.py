@@ -21,15 +21,15 @@ from fastapi import FastAPI
 from fastapi.responses import StreamingResponse
 from structlog.testing import capture_logs
 
+from shardlift.config.settings import Settings
 from shardlift.model import Simulation, TaskStatus
+from shardlift.model.requests import UpgradeRequest
 from shardlift.server.connections import connections_max, listen, raise_descriptor_limit
 from shardlift.server.http_server import LimitedHttp
-from shardlift.service.requests import UpgradeRequest
-from shardlift.settings import Settings
-from tests.certificates import Authority, trusting
 from tests.flows.test_serve import serving
 from tests.flows.test_sim_clusters import NEW, created, opened
-from tests.served import served
+from tests.support.api.served import served
+from tests.support.hosts.certificates import Authority, trusting
 
 PATIENCE_S = 30
 QUICK_S = 0.4

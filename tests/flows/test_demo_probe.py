@@ -11,7 +11,7 @@ from shardlift.demo.client import Call, ClusterClient
 from shardlift.demo.probe import Probe, Rates, Tally
 from shardlift.demo.verify import Verified, verify_probe
 from shardlift.errors import EngineError
-from tests.rest_cluster import Member, RestCluster, serving
+from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 from tests.unit.fake_cluster import FakeCluster, Faults
 
 RATES = Rates(writes=300, searches=100)

@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 
 import httpx
 
-from tests.polled import another_process, polled
-from tests.served import served_here
+from tests.support.api.polled import another_process, polled
+from tests.support.api.served import served_here
 
 
 def raw(url: str, headers: dict[str, str]) -> bytes:

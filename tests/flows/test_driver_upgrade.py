@@ -16,11 +16,11 @@ from typing import Any
 import pytest
 
 from shardlift.errors import DriverError
-from shardlift.hosts.this_machine import FolderAgent, ThisMachine
+from shardlift.hosts.local.this_machine import FolderAgent, ThisMachine
 from shardlift.model import EngineKind
-from tests.driver_fakes import FakeHost, make_archive, make_image, open_home
 from tests.engine.plugin import install
-from tests.forked import exit_code, fork
+from tests.support.forked import exit_code, fork
+from tests.support.hosts.driver_fakes import FakeHost, make_archive, make_image, open_home
 
 KEY = "task-1"
 

@@ -13,13 +13,13 @@ from pathlib import Path
 
 import pytest
 
+from shardlift.background.loops import working
+from shardlift.config.settings import Settings
 from shardlift.model import NewHost, SnapshotState, TaskStatus, UpgradePath, UpgradePathStatus, WaitKind
 from shardlift.server.backends import open_home_service
-from shardlift.server.working import working
-from shardlift.service.profile import read_credentials
+from shardlift.service.home.profile import read_credentials
 from shardlift.service.service import Service
-from shardlift.settings import Settings
-from tests.old_homes import HOMES, unpack
+from tests.support.databases.old_homes import HOMES, unpack
 
 STRATEGIES = ("auto", "in-place", "drain", "surge")
 OS_2, OS_3 = "opensearch:2.19.4", "opensearch:3.4.0"

@@ -18,7 +18,7 @@ from otcextensions import sdk
 from shardlift.emulator.calls import CALLS
 from shardlift.errors import UsageError
 from shardlift.testing import Emulator, emulator
-from tests.running_server import until
+from tests.support.api.running_server import until
 
 DOCS = Path(__file__).parents[2] / "docs"
 UPGRADE = "/inst-type/all/image/upgrade"

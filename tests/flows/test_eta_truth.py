@@ -8,11 +8,11 @@ from datetime import timedelta
 import pytest
 
 from shardlift.model import Strategy, SubStep, TaskStatus
-from shardlift.planning.eta import eta
-from shardlift.service.requests import MigrateRequest
+from shardlift.model.requests import MigrateRequest
+from shardlift.planning.estimates.eta import eta
 from shardlift.simulator.parts import MIB
-from tests.eta_tasks import ORDERS, error_at, quarter, task_at
-from tests.worlds import Lab
+from tests.support.clusters.eta_tasks import ORDERS, error_at, quarter, task_at
+from tests.support.clusters.worlds import Lab
 
 VIRTUAL_TIME = True
 

@@ -13,7 +13,7 @@ import pytest
 
 from shardlift.model import StepStatus, Task, TaskStatus
 from shardlift.server.native import events
-from tests.streaming import StreamingApi, streaming_api
+from tests.support.api.streaming import StreamingApi, streaming_api
 
 VIRTUAL_TIME = True
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from shardlift.model import Strategy
-from shardlift.planning.recovery_rate import RECOVERY_LIMIT
+from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT
 from shardlift.simulator.parts import MIB, IndexSpec
-from tests.worlds import Lab
+from tests.support.clusters.worlds import Lab
 
 VIRTUAL_TIME = True
 

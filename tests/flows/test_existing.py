@@ -19,9 +19,9 @@ from shardlift.engine import calls
 from shardlift.engine.rest import enter
 from shardlift.errors import EngineError, ShardliftError, UsageError
 from shardlift.model import Access
-from shardlift.tls import TlsFiles
-from tests.certificates import NOW, Authority
-from tests.rest_cluster import Member, RestCluster, serving
+from shardlift.system.tls import TlsFiles
+from tests.support.clusters.rest_cluster import Member, RestCluster, serving
+from tests.support.hosts.certificates import NOW, Authority
 
 NAME = (200, {"cluster_name": "books"})
 # By the header Authorization: what a cluster answers.

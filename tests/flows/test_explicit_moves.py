@@ -13,7 +13,7 @@ import pytest
 
 from shardlift.model import REBALANCE, Strategy, Task
 from shardlift.simulator.parts import MIB, IndexSpec
-from tests.worlds import Lab, open_lab
+from tests.support.clusters.worlds import Lab, open_lab
 
 VIRTUAL_TIME = True
 

@@ -7,7 +7,7 @@ import pytest
 from shardlift.execution.executor import Event
 from shardlift.model import AWARE_OF, EXCLUDE_ID, REBALANCE, CopyState, StepRow, StepStatus, Strategy, Task, TaskStatus
 from shardlift.simulator.parts import IndexSpec
-from tests.worlds import Crash, Lab, once
+from tests.support.clusters.worlds import Crash, Lab, once
 
 VIRTUAL_TIME = True
 

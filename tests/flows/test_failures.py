@@ -12,10 +12,10 @@ from shardlift.errors import BusyError, DriverError, EngineError, RefusedError, 
 from shardlift.execution.context import Outcome, StepContext
 from shardlift.execution.executor import Event
 from shardlift.model import EXCLUDE_ID, REBALANCE, StepStatus, Strategy, SubStep, TaskStatus
-from shardlift.service.requests import UpgradeRequest
+from shardlift.model.requests import UpgradeRequest
 from shardlift.store.database import StoreError
-from tests.mutations import step
-from tests.worlds import NEW, OLD, Crash, Lab, once
+from tests.support.clusters.mutations import step
+from tests.support.clusters.worlds import NEW, OLD, Crash, Lab, once
 
 VIRTUAL_TIME = True
 

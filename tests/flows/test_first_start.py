@@ -7,7 +7,7 @@ import time
 import tomllib
 from pathlib import Path
 
-from tests.quick_start import Shardlift
+from tests.support.quick_start import Shardlift
 
 _PATIENCE_S = 300
 

@@ -12,9 +12,9 @@ import pytest
 from shardlift.errors import DriverError
 from shardlift.execution.executor import Event
 from shardlift.model import AWARE_OF, Severity, TaskStatus
-from shardlift.service.requests import MigrateRequest
+from shardlift.model.requests import MigrateRequest
 from tests.flows.test_moves import assert_moved
-from tests.worlds import Lab, once
+from tests.support.clusters.worlds import Lab, once
 
 VIRTUAL_TIME = True
 FORCED_ZONES = "cluster.routing.allocation.awareness.force.zone.values"

@@ -17,8 +17,8 @@ import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
-from tests.api_client import BASE
-from tests.fuzzing import Stage, assert_documented, document, open_stage, operations
+from tests.support.api.api_client import BASE
+from tests.support.api.fuzzing import Stage, assert_documented, document, open_stage, operations
 
 if TYPE_CHECKING:
     from schemathesis import Case
@@ -87,7 +87,7 @@ def test_the_document_has_every_answer(stage: Stage, subtests: pytest.Subtests) 
 
 
 def check_answers(stage: Stage, operation: Any) -> None:
-    from schemathesis import GenerationMode  # noqa: PLC0415  (slow, see tests/fuzzing.py)
+    from schemathesis import GenerationMode  # noqa: PLC0415  (slow, see tests/support/api/fuzzing.py)
 
     modes = [operation.as_strategy(GenerationMode.POSITIVE)]
     if operation.body or operation.query:

@@ -10,7 +10,7 @@ from shardlift.errors import DriverError
 from shardlift.execution.executor import Event
 from shardlift.model import Policy, StepStatus, Strategy, Task, TaskStatus
 from shardlift.simulator.parts import MIB, IndexSpec
-from tests.worlds import Crash, Lab, Observer
+from tests.support.clusters.worlds import Crash, Lab, Observer
 
 VIRTUAL_TIME = True
 SIX = {"nodes": 6, "zones": ("zone-a", "zone-b", "zone-c")}

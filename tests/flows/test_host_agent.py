@@ -8,9 +8,9 @@ from collections.abc import Sequence
 import pytest
 
 from shardlift.errors import DriverError
-from shardlift.hosts import agent
-from shardlift.hosts.agent import AGENT, HostAgent, JobState
-from shardlift.hosts.node_agent import UnitProcess, UnitState
+from shardlift.hosts.agent import systemd as agent
+from shardlift.hosts.agent.node import UnitProcess, UnitState
+from shardlift.hosts.agent.systemd import AGENT, HostAgent, JobState
 from shardlift.hosts.protocol import Completed
 from shardlift.model import PluginSeen
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.agent_shell import AgentShell, agent_shell
+from tests.support.hosts.agent_shell import AgentShell, agent_shell
 
 HERE = """
 kind='deb opensearch' product=opensearch package=opensearch version=3.4.0 prefix=OPENSEARCH unit=opensearch.service

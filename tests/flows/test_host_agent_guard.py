@@ -7,10 +7,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from shardlift.hosts.agent import HostAgent
+from shardlift.hosts.agent.systemd import HostAgent
 from shardlift.hosts.protocol import Completed
-from tests.agent_shell import AgentShell, agent_shell
 from tests.flows.test_host_agent import FakeHost, installed_agent
+from tests.support.hosts.agent_shell import AgentShell, agent_shell
 
 # systemd, with one unit. It starts nothing whose condition fails, and says that it has done so.
 SYSTEMCTL = r"""

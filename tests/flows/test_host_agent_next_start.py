@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.hosts.agent import HostAgent
+from shardlift.hosts.agent.systemd import HostAgent
 from shardlift.model import HostReport
 from shardlift.model.host_report import PasswordSource
-from tests.agent_shell import AgentShell, agent_shell
 from tests.flows.test_host_agent import installed_agent
+from tests.support.hosts.agent_shell import AgentShell, agent_shell
 
 VARIABLE = "OPENSEARCH_KEYSTORE_PASSPHRASE_FILE"
 # The vendor's unit. `show` prints only the properties that it is asked for; `own` has those of a drop-in.

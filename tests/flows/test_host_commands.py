@@ -11,11 +11,11 @@ from jinja2 import Template
 from ruamel.yaml import YAML
 
 from shardlift.model import EngineKind, NodeSeen, PluginSeen
-from shardlift.planning.by_hand import instruction, upgrade_commands
-from shardlift.printed import command, printable
-from tests.fake_host import NEW_OPTIONS, OLD_OPTIONS, FakeHost
-from tests.observations import member
-from tests.samples import make_image
+from shardlift.planning.advice.by_hand import instruction, upgrade_commands
+from shardlift.text.printed import command, printable
+from tests.support.clusters.observations import member
+from tests.support.clusters.samples import make_image
+from tests.support.hosts.fake_host import NEW_OPTIONS, OLD_OPTIONS, FakeHost
 
 PLAYBOOK = Path(__file__).parents[2] / "docs" / "examples" / "upgrade.yml"
 NEW = make_image("3.4.0")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from shardlift.errors import EngineError
 from shardlift.model import Policy, Strategy, SubStep
-from tests.worlds import Lab
+from tests.support.clusters.worlds import Lab
 
 VIRTUAL_TIME = True
 BOTH = {"ml", "transform"}

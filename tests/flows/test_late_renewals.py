@@ -14,13 +14,13 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from shardlift.errors import FencedError
 from shardlift.execution.executor import Event
 from shardlift.model import Cluster, Image, Node, TaskStatus
-from shardlift.service.requests import UpgradeRequest
+from shardlift.model.requests import UpgradeRequest
 from shardlift.service.service import Service
 from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.driver import SimDriver
 from shardlift.store.database import Database
 from shardlift.store.leases import Lease, Leases
-from tests.worlds import NEW, OLD, Lab, once
+from tests.support.clusters.worlds import NEW, OLD, Lab, once
 
 pytestmark = pytest.mark.databases
 

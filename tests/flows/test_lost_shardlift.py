@@ -10,10 +10,10 @@ from copy import deepcopy
 import pytest
 
 from shardlift.model import Node, Policy, Strategy, SubStep, TaskStatus
-from shardlift.service.requests import ReplaceRequest, RestartRequest
+from shardlift.model.requests import ReplaceRequest, RestartRequest
 from shardlift.simulator.driver import SimDriver
 from shardlift.simulator.world import World
-from tests.worlds import Lab
+from tests.support.clusters.worlds import Lab
 
 VIRTUAL_TIME = True
 

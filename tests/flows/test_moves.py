@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 
 from shardlift.errors import BusyError, NotFoundError, RefusedError, UsageError
 from shardlift.model import InstanceType, SubStep, Task, TaskKind, TaskStatus
-from shardlift.planning.zone_changes import spread
-from shardlift.service.requests import MigrateRequest, ReplaceRequest, RestartRequest
+from shardlift.model.requests import MigrateRequest, ReplaceRequest, RestartRequest
+from shardlift.planning.plan.zone_changes import spread
 from shardlift.store.journal import Journal
-from tests.worlds import NEW, OLD, Lab, make_cluster
+from tests.support.clusters.worlds import NEW, OLD, Lab, make_cluster
 
 VIRTUAL_TIME = True
 A, B, C = "zone-a", "zone-b", "zone-c"

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from shardlift.errors import DriverError, RefusedError
-from shardlift.execution.way_back import go_back
+from shardlift.execution.nodes.way_back import go_back
 from shardlift.model import (
     NewHost,
     NodeSeen,
@@ -22,8 +22,8 @@ from shardlift.model import (
     TaskKind,
     TaskStatus,
 )
-from shardlift.service.requests import Intent, ReplaceRequest
-from tests.worlds import OLD, Crash, Lab, once
+from shardlift.model.requests import Intent, ReplaceRequest
+from tests.support.clusters.worlds import OLD, Crash, Lab, once
 
 VIRTUAL_TIME = True
 _WORK = ("move in", "backup", "stop", "follow", "restore", "start", "move out", "settle in")

@@ -10,7 +10,7 @@ import pytest
 from shardlift.errors import RefusedError
 from shardlift.execution.executor import Event
 from shardlift.model import REBALANCE, StepStatus, Strategy, Task, TaskStatus
-from tests.worlds import Crash, Lab, once
+from tests.support.clusters.worlds import Crash, Lab, once
 
 VIRTUAL_TIME = True
 Request = Callable[[str], Awaitable[Task]]

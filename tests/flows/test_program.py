@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from shardlift.program import run_program
+from shardlift.system.program import run_program
 
 COMPOSE = Path(__file__).parents[2] / "docs" / "examples" / "compose.sh"
 
@@ -62,7 +62,7 @@ def test_a_program_outlives_a_killed_shardlift(tmp_path: Path) -> None:
     done = tmp_path / "done"
     argv = ("/bin/sh", "-c", f"echo begun; sleep 1; echo end; touch {done}")
     code = (
-        "import asyncio, pathlib; from shardlift.program import run_program; "
+        "import asyncio, pathlib; from shardlift.system.program import run_program; "
         f"asyncio.run(run_program({argv}, pathlib.Path('{tmp_path}/out'), timeout_s=9))"
     )
     process = subprocess.Popen([sys.executable, "-c", code])

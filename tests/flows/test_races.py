@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 
 from shardlift.errors import DriverError
-from shardlift.execution.runner import Runner
 from shardlift.model import EngineKind, Strategy, Task, TaskStatus, UpgradePathStatus
-from shardlift.service.requests import PolicyChange, UpgradeRequest
+from shardlift.model.requests import PolicyChange, UpgradeRequest
 from shardlift.simulator.build import sim_image
 from shardlift.store.store import Store
-from tests.worlds import Lab
+from shardlift.work.runner import Runner
+from tests.support.clusters.worlds import Lab
 
 ES_710, OS_1, OS_2 = sim_image("7.10.2", EngineKind.ELASTICSEARCH), sim_image("1.3.20"), sim_image("2.19.4")
 MOMENTS = range(0, 40, 5)

@@ -7,7 +7,7 @@ import pytest
 from shardlift.errors import EngineError, ShardliftError
 from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.model import Strategy, TaskStatus
-from tests.worlds import Fault, Lab
+from tests.support.clusters.worlds import Fault, Lab
 
 VIRTUAL_TIME = True
 SHARED = pytest.mark.parametrize("shared", [False, True], ids=["one machine", "several machines"])

@@ -15,10 +15,10 @@ import pytest
 from shardlift.errors import EngineError
 from shardlift.execution.executor import Event
 from shardlift.model import StepStatus, Strategy, Task, TaskStatus
-from shardlift.planning.recovery_rate import RECOVERY_LIMIT
-from shardlift.service.requests import PolicyChange
+from shardlift.model.requests import PolicyChange
+from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT
 from shardlift.simulator.parts import MIB
-from tests.worlds import Crash, Lab, open_lab
+from tests.support.clusters.worlds import Crash, Lab, open_lab
 
 VIRTUAL_TIME = True
 BASE = 40 * MIB

@@ -11,9 +11,9 @@ import pytest
 
 from shardlift.errors import RefusedError, UsageError
 from shardlift.model import Policy, SubStep, TaskStatus, WaitKind
-from shardlift.service.requests import RestartRequest
+from shardlift.model.requests import RestartRequest
 from shardlift.store.store import set_policy
-from tests.worlds import Lab
+from tests.support.clusters.worlds import Lab
 
 VIRTUAL_TIME = True
 

@@ -7,9 +7,9 @@ import asyncio
 import pytest
 
 from shardlift.model import Strategy
-from shardlift.planning.recovery_rate import RECOVERY_LIMIT
+from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT
 from shardlift.simulator.parts import MIB
-from tests.worlds import Lab
+from tests.support.clusters.worlds import Lab
 
 VIRTUAL_TIME = True
 

@@ -10,10 +10,10 @@ import pytest
 from shardlift.errors import RefusedError
 from shardlift.execution.executor import Event
 from shardlift.model import Policy, Strategy, Task, TaskStatus, WaitKind
-from shardlift.service.requests import RestartRequest
+from shardlift.model.requests import RestartRequest
 from shardlift.simulator.parts import MIB, IndexSpec
 from tests.flows.test_by_hand import BY_HAND, Person
-from tests.worlds import Lab, once
+from tests.support.clusters.worlds import Lab, once
 
 VIRTUAL_TIME = True
 PIN, LIMIT = "index.routing.allocation.require._name", "index.routing.allocation.total_shards_per_node"

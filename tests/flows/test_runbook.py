@@ -7,9 +7,9 @@ import json
 import pytest
 
 from shardlift.model import Policy, Strategy
-from shardlift.planning.runbook import Action
-from shardlift.service.requests import UpgradeRequest
-from tests.worlds import NEW, Lab
+from shardlift.model.requests import UpgradeRequest
+from shardlift.planning.advice.runbook import Action
+from tests.support.clusters.worlds import NEW, Lab
 
 VIRTUAL_TIME = True
 

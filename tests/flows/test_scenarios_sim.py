@@ -1,4 +1,4 @@
-"""The scenarios of `tests.scenarios` on the simulator. tests/long/engines/test_scenarios.py has them on real nodes."""
+"""The scenarios of `scenarios.py` on the simulator. tests/long/engines/test_scenarios.py has them on real nodes."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from pathlib import Path
 from shardlift.execution.executor import Event
 from shardlift.simulator.build import sim_image
 from shardlift.simulator.parts import IndexSpec
-from tests import scenarios
-from tests.scenario_cluster import ScenarioCluster
-from tests.worlds import OLD, Lab, open_lab
+from tests.support.clusters import scenarios
+from tests.support.clusters.scenario_cluster import ScenarioCluster
+from tests.support.clusters.worlds import OLD, Lab, open_lab
 
 VIRTUAL_TIME = True
 _COPY_BYTES = 150 * 1024

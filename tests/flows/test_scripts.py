@@ -10,9 +10,9 @@ import psutil
 import pytest
 
 from shardlift.errors import DriverError
-from shardlift.hosts.scripts import forget_script, run_script, script_of
-from shardlift.hosts.this_machine import FolderAgent, ThisMachine
-from shardlift.program import Ended
+from shardlift.hosts.local.this_machine import FolderAgent, ThisMachine
+from shardlift.hosts.ssh.scripts import forget_script, run_script, script_of
+from shardlift.system.program import Ended
 
 
 @pytest.fixture(autouse=True)

@@ -7,14 +7,14 @@ import time
 
 import pytest
 
-from shardlift.execution.runner import Runner
+from shardlift.config.settings import Settings
 from shardlift.model import InstanceType, Simulation, TaskStatus
+from shardlift.model.requests import CreateCluster, NodeGroup, UpgradeRequest
 from shardlift.server.backends import open_backend
 from shardlift.service.opening import open_service
-from shardlift.service.requests import CreateCluster, NodeGroup, UpgradeRequest
-from shardlift.settings import Settings
 from shardlift.simulator.clock import ClusterClock
 from shardlift.trials.time import run_virtual
+from shardlift.work.runner import Runner
 
 _STALL_S = 60.0
 

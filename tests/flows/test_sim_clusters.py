@@ -13,18 +13,18 @@ from pathlib import Path
 
 import pytest
 
+from shardlift.config.settings import Settings
 from shardlift.errors import BusyError, DriverError, UsageError
 from shardlift.execution.executor import Event
-from shardlift.execution.runner import Runner
 from shardlift.model import Cluster, InstanceType, Policy, Simulation, Strategy, Task, TaskStatus
+from shardlift.model.requests import CreateCluster, NodeGroup, RestartRequest, UpgradeRequest
 from shardlift.server.backends import open_backend
 from shardlift.service.opening import open_service
-from shardlift.service.requests import CreateCluster, NodeGroup, RestartRequest, UpgradeRequest
 from shardlift.service.service import Service
-from shardlift.settings import Settings
 from shardlift.simulator import saved
-from tests.empty_database import copy_database
-from tests.forked import exit_code, fork
+from shardlift.work.runner import Runner
+from tests.support.databases.empty_database import copy_database
+from tests.support.forked import exit_code, fork
 
 OLD, NEW = "opensearch:2.19.4", "opensearch:3.4.0"
 FAST = Simulation(speed=2000)

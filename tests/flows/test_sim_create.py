@@ -9,14 +9,14 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from shardlift.config.settings import Settings
 from shardlift.emulator.homes import temporary_home
 from shardlift.errors import UsageError
 from shardlift.model import Cluster, Health, InstanceType, Observation, Simulation
+from shardlift.model.requests import CreateCluster, NodeGroup
 from shardlift.server.backends import open_backend
 from shardlift.service.opening import open_service
-from shardlift.service.requests import CreateCluster, NodeGroup
 from shardlift.service.service import Service
-from shardlift.settings import Settings
 
 Counts = dict[InstanceType, int]
 IMAGES = ("elasticsearch:6.8.23", "elasticsearch:7.10.2", "opensearch:1.3.20", "opensearch:2.19.4", "opensearch:3.4.0")

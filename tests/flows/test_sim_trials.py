@@ -16,7 +16,7 @@ from shardlift.trials.__main__ import main
 from shardlift.trials.pool import silence, trials
 from shardlift.trials.scenario import draw
 from shardlift.trials.trial import make_template, run_trial
-from tests.mutations import MUTATIONS
+from tests.support.clusters.mutations import MUTATIONS
 
 # For each bug, a seed that finds it.
 FOUND_BY = {

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from shardlift.model import CopyState, Strategy, TaskStatus
-from shardlift.service.requests import MigrateRequest, ReplaceRequest, RestartRequest
+from shardlift.model.requests import MigrateRequest, ReplaceRequest, RestartRequest
 from tests.flows.test_moves import assert_moved
-from tests.worlds import Lab
+from tests.support.clusters.worlds import Lab
 
 VIRTUAL_TIME = True
 

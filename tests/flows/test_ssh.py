@@ -14,11 +14,11 @@ import pytest
 
 from shardlift.errors import DriverError
 from shardlift.hosts.protocol import Host, HostUnreachableError
-from shardlift.hosts.ssh import SshHosts
+from shardlift.hosts.ssh.commands import SshHosts
 from shardlift.model import SshLogin
-from tests import needs
 from tests.remedies.reading import commands
-from tests.ssh_machine import PASSWORD, Machine
+from tests.support import needs
+from tests.support.hosts.ssh_machine import PASSWORD, Machine
 
 TIME_S = 60.0
 

@@ -6,9 +6,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from shardlift.model import SnapshotSettings
-from shardlift.service.requests import UpgradeRequest
+from shardlift.model.requests import UpgradeRequest
 from shardlift.simulator.build import sim_image
-from tests.worlds import Lab
+from tests.support.clusters.worlds import Lab
 
 VIRTUAL_TIME = True
 

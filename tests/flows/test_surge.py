@@ -10,11 +10,11 @@ import pytest
 from shardlift.errors import RefusedError
 from shardlift.execution.executor import Event
 from shardlift.model import Strategy, SubStep, Task, TaskStatus
-from shardlift.service.requests import MigrateRequest, UpgradeRequest
+from shardlift.model.requests import MigrateRequest, UpgradeRequest
 from shardlift.simulator.parts import MIB, IndexSpec
 from shardlift.store.journal import Journal
 from shardlift.store.leases import SPARE
-from tests.worlds import NEW, Crash, Lab, once, open_lab
+from tests.support.clusters.worlds import NEW, Crash, Lab, once, open_lab
 
 VIRTUAL_TIME = True
 

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from shardlift.model import REBALANCE, Strategy, TaskStatus
-from shardlift.planning.eta import eta
+from shardlift.planning.estimates.eta import eta
 from shardlift.server.css.pages import DetailPages
 from shardlift.simulator.parts import MIB
-from tests.worlds import Lab
+from tests.support.clusters.worlds import Lab
 
 VIRTUAL_TIME = True
 

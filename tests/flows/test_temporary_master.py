@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.cli.forecast import print_forecast
+from shardlift.cli.display.forecast import print_forecast
 from shardlift.execution.executor import Event
 from shardlift.model import EngineKind, InstanceType, Task, TaskStatus
+from shardlift.model.requests import MigrateRequest
 from shardlift.server.native.schemas import CheckAnswer
-from shardlift.service.requests import MigrateRequest
 from shardlift.simulator.build import sim_image
 from tests.flows.test_moves import assert_moved
-from tests.worlds import Lab, open_lab
+from tests.support.clusters.worlds import Lab, open_lab
 
 VIRTUAL_TIME = True
 A, B, C, D = "zone-a", "zone-b", "zone-c", "zone-d"

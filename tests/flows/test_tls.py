@@ -12,12 +12,12 @@ import httpx
 import pytest
 from cryptography import x509
 
+from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
 from shardlift.server import serve
-from shardlift.settings import Settings
-from shardlift.tls import check_files, client_context
-from tests.certificates import NOW, Authority
+from shardlift.system.tls import check_files, client_context
 from tests.flows.test_serve import serving
+from tests.support.hosts.certificates import NOW, Authority
 
 
 @pytest.fixture

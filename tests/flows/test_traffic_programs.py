@@ -11,7 +11,7 @@ import pytest
 
 from shardlift.errors import HookError
 from shardlift.load_balancers.command import CommandHook
-from tests.samples import make_cluster, make_image
+from tests.support.clusters.samples import make_cluster, make_image
 
 NODE = make_cluster("p", make_image("2.19.4")).nodes[0]
 

@@ -11,8 +11,8 @@ import pytest
 from shardlift.errors import BusyError, HookError
 from shardlift.execution.executor import Event
 from shardlift.model import HookKind, InstanceType, Leftovers, StepStatus, Strategy, Task, TaskStatus, TrafficHook
-from shardlift.service.requests import RestartRequest
-from tests.worlds import Crash, Lab, open_lab
+from shardlift.model.requests import RestartRequest
+from tests.support.clusters.worlds import Crash, Lab, open_lab
 
 VIRTUAL_TIME = True
 

@@ -13,12 +13,12 @@ from uuid import uuid4
 from sqlalchemy import update
 
 from shardlift.execution.executor import Event
-from shardlift.execution.runner import Runner
 from shardlift.model import Task, TaskStatus
 from shardlift.service.service import Service
 from shardlift.store.tables import task
+from shardlift.work.runner import Runner
+from tests.support.clusters.worlds import Lab
 from tests.unit.test_queue import many
-from tests.worlds import Lab
 
 
 @asynccontextmanager

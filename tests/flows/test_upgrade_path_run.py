@@ -24,12 +24,12 @@ from shardlift.model import (
     WaitAction,
     WaitKind,
 )
-from shardlift.service.requests import RestartRequest, UpgradeRequest
+from shardlift.model.requests import RestartRequest, UpgradeRequest
 from shardlift.simulator.build import sim_image
 from shardlift.simulator.reindexing import count
 from shardlift.store.journal import Journal
 from shardlift.store.upgrade_paths import UpgradePathStore
-from tests.worlds import Lab
+from tests.support.clusters.worlds import Lab
 
 VIRTUAL_TIME = True
 

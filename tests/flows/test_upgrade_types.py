@@ -8,9 +8,9 @@ import pytest
 
 from shardlift.errors import RefusedError, UsageError
 from shardlift.model import Image, Strategy, TaskStatus
-from shardlift.service.requests import UpgradeRequest
+from shardlift.model.requests import UpgradeRequest
 from shardlift.simulator.build import sim_image
-from tests.worlds import Lab
+from tests.support.clusters.worlds import Lab
 
 VIRTUAL_TIME = True
 

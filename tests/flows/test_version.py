@@ -11,7 +11,7 @@ import pytest
 from packaging.version import Version
 
 from shardlift.version import RELEASE, version
-from tests import needs
+from tests.support import needs
 
 ROOT = Path(__file__).parents[2]
 

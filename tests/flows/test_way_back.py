@@ -8,12 +8,12 @@ import pytest
 from structlog.testing import capture_logs
 
 from shardlift.errors import DriverError
-from shardlift.execution import way_back
+from shardlift.execution.nodes import way_back
 from shardlift.hosts.protocol import CannotRevertError, Driver, HostUnreachableError, ProcessSeen, Revertible
 from shardlift.model import Cluster, EngineKind, Node, StepStatus, Strategy, SubStep, Task, TaskStatus, Version
 from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.driver import SimDriver
-from tests.worlds import NEW, OLD, Lab
+from tests.support.clusters.worlds import NEW, OLD, Lab
 
 VIRTUAL_TIME = True
 

@@ -15,7 +15,7 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from shardlift.hosts import agent
+from shardlift.hosts.agent import systemd as agent
 
 ROOT = Path(__file__).parents[2]
 # Also the imports within functions. `__main__` runs commands.

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from shardlift.config.settings import Settings, load_settings
 from shardlift.demo.stage import fetch
 from shardlift.errors import DriverError
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
-from shardlift.settings import Settings, load_settings
-from tests.web_receiver import receiving
+from tests.support.web_receiver import receiving
 
 
 @pytest.fixture

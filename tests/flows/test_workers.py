@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+from shardlift.config.settings import Settings
 from shardlift.server.backends import open_home_service
-from shardlift.settings import Settings
-from tests.fleet import assert_survived, fleet, hit_by_faults, until_ended, upgrade_many, witnessed
-from tests.postgresql import running
+from tests.support.databases.fleet import assert_survived, fleet, hit_by_faults, until_ended, upgrade_many, witnessed
+from tests.support.databases.postgresql import running
 
 
 async def test_workers_survive_every_fault(fast_home: Path) -> None:

@@ -10,7 +10,7 @@ from shardlift.model import AWARE_OF, AWARENESS, BALANCE, Severity, TaskStatus
 from shardlift.simulator.parts import IndexSpec
 from tests.flows.test_forced_zones import AFTER, BEFORE, DURING, SPREAD, A, B, C, D, assert_apart, migrate
 from tests.flows.test_moves import assert_moved
-from tests.worlds import Lab, once
+from tests.support.clusters.worlds import Lab, once
 
 VIRTUAL_TIME = True
 FORCED = AWARENESS + "force.rack.values"

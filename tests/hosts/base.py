@@ -11,7 +11,7 @@ import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from shardlift.home import file_lock
+from shardlift.config.home import file_lock
 
 NET = "10.77.0"  # this machine is .1 and hN is .1N; the addresses exist only in the network namespace of a rack
 HOSTS_MAX = 9

@@ -24,10 +24,10 @@ import httpx
 
 from shardlift.engine import roles
 from shardlift.model import EngineKind
-from tests.certificates import Authority, trusting
 from tests.engine.secured import ADMIN, LOGIN, bcrypt
 from tests.hosts import base, package_files, packages
 from tests.hosts.rack import Rack, address, own_rack
+from tests.support.hosts.certificates import Authority, trusting
 
 HOSTS = ("h1", "h2", "h3")
 SPARE = "h4"  # it has no engine

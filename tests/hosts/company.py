@@ -10,11 +10,11 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from tests.certificates import Authority
 from tests.hosts import books
 from tests.hosts.books import HOSTS, JAVA, VERSION, Books
 from tests.hosts.packages import OPENSEARCH_PLUGIN
 from tests.hosts.rack import BACKUPS, Rack, address
+from tests.support.hosts.certificates import Authority
 
 ALL_HOSTS = (*HOSTS, "h4", "h5", "h6")
 OWN_FILES = ("/etc/opensearch/certs/node.pem", "/etc/opensearch/certs/node.key")

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from tests import needs
 from tests.hosts.books import HOSTS, Books, clear_spare, create, install, open_books
 from tests.hosts.packages import fakes, prepare_all
 from tests.hosts.rack import Rack, own_rack, temporary_rack
+from tests.support import needs
 
 
 @contextmanager

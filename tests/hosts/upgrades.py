@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from shardlift.cli.client import Client
-from shardlift.cli.session import own_server
+from shardlift.cli.connection.client import Client
+from shardlift.cli.connection.session import own_server
 from shardlift.errors import ShardliftError
 from shardlift.model import SubStep
 from tests.engine.secured import LOGIN
@@ -24,7 +24,7 @@ from tests.engine.server import Server, probed
 from tests.hosts.books import HOSTS, Books
 from tests.hosts.packages import rpms
 from tests.hosts.rack import Rack, address
-from tests.quick_start import Shardlift, command
+from tests.support.quick_start import Shardlift, command
 
 UPGRADE_S = 1500
 _TIDY_S = 120

@@ -15,9 +15,9 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, BrowserContext, Locator, Page, expect, sync_playwright
 
-from shardlift.cli.session import own_server
-from tests import needs
-from tests.quick_start import Shardlift, command
+from shardlift.cli.connection.session import own_server
+from tests.support import needs
+from tests.support.quick_start import Shardlift, command
 
 _START_S = 300
 _PAGE_MS = 180_000  # this machine may run other tests

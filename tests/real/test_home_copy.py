@@ -17,13 +17,13 @@ import httpx
 import psycopg
 import pytest
 
-from shardlift.clock import SystemClock
-from shardlift.home import no_server
+from shardlift.config.home import no_server
+from shardlift.config.settings import load_settings
 from shardlift.server.app import create_app
 from shardlift.server.auth.signing import sign
 from shardlift.server.backends import open_home_service
-from shardlift.settings import load_settings
-from tests.postgresql import server
+from shardlift.system.clock import SystemClock
+from tests.support.databases.postgresql import server
 
 Shardlift = Callable[..., tuple[int, Any, str]]
 URL = "SHARDLIFT_DATABASE_URL"

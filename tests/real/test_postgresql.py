@@ -11,7 +11,7 @@ from sqlalchemy import insert
 from shardlift.store import postgresql
 from shardlift.store.database import Database, StoreError
 from shardlift.store.tables import project
-from tests.postgresql import server
+from tests.support.databases.postgresql import server
 
 
 async def test_processes_hear_of_each_others_commits_in_postgresql() -> None:

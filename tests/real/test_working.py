@@ -12,15 +12,15 @@ import psycopg
 from sqlalchemy import text
 from structlog.testing import capture_logs
 
+from shardlift.access.audit import ACCEPTED, Act
+from shardlift.background.loops import working
+from shardlift.config.settings import Settings
 from shardlift.model import TaskStatus
 from shardlift.server.backends import open_home_service
-from shardlift.server.working import working
-from shardlift.service.audit import ACCEPTED, Act
-from shardlift.settings import Settings
 from shardlift.store.database import Database
 from shardlift.store.postgresql import open_database
-from tests.fleet import until_ended, upgrade_many
-from tests.postgresql import running
+from tests.support.databases.fleet import until_ended, upgrade_many
+from tests.support.databases.postgresql import running
 
 
 async def test_work_begins_again_after_an_error_that_nobody_expected(fast_home: Path) -> None:
@@ -99,11 +99,11 @@ def test_the_work_on_a_first_real_cluster_imports_no_slow_library(tmp_path: Path
     code = """
 import sys
 from pathlib import Path
-import shardlift.server.working
-from shardlift.hosts.ssh import SshHosts
+import shardlift.background.loops
+from shardlift.hosts.ssh.commands import SshHosts
 from shardlift.model import SshLogin
 from shardlift.server.backends import open_backend
-from shardlift.settings import Settings
+from shardlift.config.settings import Settings
 before = set(sys.modules)
 open_backend(Settings(home=Path(sys.argv[1]))).driver("local")
 SshHosts(SshLogin("me"))

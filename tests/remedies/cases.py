@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from shardlift.model import Strategy, TaskKind
-from shardlift.service.requests import Intent
+from shardlift.model.requests import Intent
 from tests.engine.blocking_states import ALLOCATION, PIN, index_settings, new_index, persistent
 from tests.remedies import troubles
 from tests.remedies.reading import Ask

@@ -20,9 +20,9 @@ _NO_REMEDIES = (
     "demo/",
     "engine/",
     "server/native/",
-    "planning/changes.py",
+    "planning/advice/changes.py",
 )
-_CHANGES = ast.parse((ROOT / "planning/changes.py").read_text("utf-8")).body
+_CHANGES = ast.parse((ROOT / "planning/advice/changes.py").read_text("utf-8")).body
 _MAKERS = frozenset(
     {"put_index", "put_settings", "removal", "archived_removal"}
     | {node.name for node in _CHANGES if isinstance(node, ast.FunctionDef) and not node.name.startswith("_")}

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.rest_cluster import QuietServer
+from tests.support.clusters.rest_cluster import QuietServer
 
 # Node names may have any form.
 NAMES = ("data 1", "données-2", "data-3")

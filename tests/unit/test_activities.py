@@ -9,12 +9,12 @@ from pathlib import Path
 
 from rich.console import Console
 
-from shardlift.cli.activities import ActivityView, post_watched
-from shardlift.cli.client import Client
+from shardlift.cli.connection.client import Client
+from shardlift.cli.display.activities import ActivityView, post_watched
 from shardlift.hosts.activity import Activities
 from shardlift.model import Installed, Rehearsal
-from tests.fake_agent import remote
-from tests.observations import CLUSTER, HOST, NEW
+from tests.support.clusters.observations import CLUSTER, HOST, NEW
+from tests.support.hosts.fake_agent import remote
 
 NODE = replace(CLUSTER.nodes[0], image_id="opensearch:2.19.4")
 

@@ -10,16 +10,16 @@ from typing import Any
 
 import pytest
 
+from shardlift.config.settings import Settings
 from shardlift.errors import BusyError, NotFoundError, UsageError
 from shardlift.model import REBALANCE, Access, NewHost, Policy, SnapshotSettings, TaskStatus
+from shardlift.model.requests import MigrateRequest, ReplaceRequest, UpgradeRequest
 from shardlift.server.backends import open_home_service
-from shardlift.service.requests import MigrateRequest, ReplaceRequest, UpgradeRequest
-from shardlift.settings import Settings
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import access_of, seal_access
 from shardlift.store.journal import Journal
 from tests.remedies.reading import commands
-from tests.samples import make_image, make_task
+from tests.support.clusters.samples import make_image, make_task
 from tests.unit.adopted_nodes import NAMES, FakeCluster, start
 from tests.unit.engine_servers import unused_url
 

@@ -7,11 +7,11 @@ from pathlib import Path
 import httpx
 import pytest
 
+from shardlift.access.agencies import Action
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.model import TaskStatus
-from shardlift.service.agencies import Action
-from tests.api_client import assert_error, open_api
-from tests.api_world import World, make_world
+from tests.support.api.api_client import assert_error, open_api
+from tests.support.api.api_world import World, make_world
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

@@ -12,8 +12,8 @@ from shardlift.planning.allocation.deciders import objections
 from shardlift.planning.allocation.filters import filters_of
 from shardlift.planning.allocation.limits import most_used_bytes, whole
 from shardlift.planning.allocation.state import State, build_state
-from shardlift.planning.explicit_moves import departures
-from tests.observations import CLUSTER, NAMES, copy, index, member, rule_input, seen
+from shardlift.planning.plan.explicit_moves import departures
+from tests.support.clusters.observations import CLUSTER, NAMES, copy, index, member, rule_input, seen
 
 A, B, C = NAMES
 TARGET = (True, Version(3, 4, 0))

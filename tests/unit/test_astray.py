@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, cast
 
-from shardlift.execution.astray import astray
+from shardlift.execution.nodes.missing_member import astray
 from shardlift.model import NodeSeen
-from tests.observations import member
-from tests.samples import make_cluster, make_image
+from tests.support.clusters.observations import member
+from tests.support.clusters.samples import make_cluster, make_image
 
 NODES = make_cluster("p", make_image("2.19.4")).nodes
 LOST = NODES[0]

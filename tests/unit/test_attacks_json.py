@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from tests.api_client import assert_error
-from tests.api_world import World
+from tests.support.api.api_client import assert_error
+from tests.support.api.api_world import World
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 from sqlalchemy import event
 
+from shardlift.access.keys import Keys
 from shardlift.server.native import events
-from shardlift.service.keys import Keys
 from shardlift.store.encryption import Encryption
 from shardlift.store.keys import KeyStore
 from shardlift.store.sqlite import connect
 from shardlift.store.synchronous import OpenGate, SynchronousConnection
-from tests.streaming import Client, StreamingApi, streaming_api
+from tests.support.api.streaming import Client, StreamingApi, streaming_api
 
 VIRTUAL_TIME = True
 

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 from sqlalchemy.exc import DBAPIError
 
-from shardlift.service.audit import ACCEPTED, FAILED, REFUSED, SIGN_IN, Act, acting, note
+from shardlift.access.audit import ACCEPTED, FAILED, REFUSED, SIGN_IN, Act, acting, note
 from shardlift.store.audit import AuditRow
-from tests.api_client import ApiClient, clusters, open_api
-from tests.api_world import World
+from tests.support.api.api_client import ApiClient, clusters, open_api
+from tests.support.api.api_world import World
 
 pytestmark = pytest.mark.databases
 

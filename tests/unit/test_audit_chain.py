@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.service.audit import ACCEPTED, REFUSED, SIGN_IN, Act
+from shardlift.access.audit import ACCEPTED, REFUSED, SIGN_IN, Act
 from shardlift.store.audit import AuditRow
 from shardlift.store.audit_chain import line_of, verify_lines
 from shardlift.store.sqlite_schema import migrate
-from tests.api_client import ApiClient, open_api
-from tests.old_schema import age
+from tests.support.api.api_client import ApiClient, open_api
+from tests.support.databases.old_schema import age
 
 ROW = AuditRow(
     id=7,

@@ -16,14 +16,14 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
+from shardlift.access.audit import ACCEPTED, Act
+from shardlift.background.audit_export import AuditExport
+from shardlift.config.settings import load_settings
 from shardlift.errors import UsageError
-from shardlift.server.audit_export import AuditExport
-from shardlift.service.audit import ACCEPTED, Act
-from shardlift.settings import load_settings
 from shardlift.store.audit_chain import verify_lines
 from shardlift.store.audit_export import AuditExportStore
-from tests.api_client import ApiClient, open_api
-from tests.web_receiver import Receiver, receiving, running
+from tests.support.api.api_client import ApiClient, open_api
+from tests.support.web_receiver import Receiver, receiving, running
 
 pytestmark = pytest.mark.databases
 

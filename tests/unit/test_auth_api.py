@@ -13,8 +13,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from shardlift.server.auth.signing import sign
-from tests.api_client import BASE, assert_error
-from tests.api_world import World, make_world
+from tests.support.api.api_client import BASE, assert_error
+from tests.support.api.api_world import World, make_world
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

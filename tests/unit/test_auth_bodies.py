@@ -11,10 +11,10 @@ from pathlib import Path
 import httpx
 import pytest
 
-from shardlift.clock import SystemClock
 from shardlift.server.auth.signing import sign
-from tests.api_client import BASE, assert_error, open_api
-from tests.api_world import World, make_world
+from shardlift.system.clock import SystemClock
+from tests.support.api.api_client import BASE, assert_error, open_api
+from tests.support.api.api_world import World, make_world
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

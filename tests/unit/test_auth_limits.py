@@ -9,7 +9,7 @@ import pytest
 
 from shardlift.server.auth.limits import Buckets
 from shardlift.server.connections import site_of
-from tests.api_client import BASE, HandClock, assert_error, clusters, open_api
+from tests.support.api.api_client import BASE, HandClock, assert_error, clusters, open_api
 
 
 def test_a_bucket_allows_its_burst_and_then_its_rate() -> None:

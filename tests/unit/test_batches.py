@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from shardlift.model import Severity, Strategy
-from shardlift.planning.batches import make_batches
+from shardlift.planning.plan.batches import make_batches
 from shardlift.planning.rules.lists import check_batches
 from shardlift.planning.rules.rule_input import RuleInput
 from tests.unit.test_rules_properties import rule_inputs

@@ -7,7 +7,7 @@ from collections import OrderedDict
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shardlift.cache import Cache
+from shardlift.system.cache import Cache
 
 _KEYS = st.integers(0, 5)
 _ACTS = st.lists(st.one_of(st.tuples(_KEYS), st.tuples(_KEYS, st.integers(1, 12))), max_size=60)

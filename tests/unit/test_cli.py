@@ -9,8 +9,8 @@ import stat
 
 import pytest
 
-from shardlift.cli.client import patience_s
-from tests.samples import Raises
+from shardlift.cli.connection.client import patience_s
+from tests.support.clusters.samples import Raises
 
 TO = ("--to", "opensearch:3.4.0")
 CREATE = ("cluster", "create", "books", "--image", "opensearch:2.19.4", "--driver", "sim")

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from shardlift.cli.existing import verdict
-from shardlift.cli.output import print_findings
+from shardlift.cli.commands.existing import verdict
+from shardlift.cli.display.output import print_findings
 
 
 def found(rule: str, subject: str, remedy: str = "free the disk") -> dict[str, str]:

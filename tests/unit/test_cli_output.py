@@ -14,18 +14,18 @@ import pytest
 import structlog
 from rich.console import Console
 
-from shardlift.cli import output
+from shardlift.access.audit import REFUSED, Act
+from shardlift.cli.commands.tasks import task_fields
+from shardlift.cli.display import output
+from shardlift.cli.display.progress import task_view
 from shardlift.cli.main import run
-from shardlift.cli.progress import task_view
-from shardlift.cli.tasks import task_fields
+from shardlift.config.settings import load_settings
 from shardlift.errors import UsageError
-from shardlift.logs import configure_logs
 from shardlift.model import TaskStatus
-from shardlift.readable import duration
 from shardlift.server.backends import open_home_service
-from shardlift.service.audit import REFUSED, Act
-from shardlift.settings import load_settings
-from tests.samples import FINDING, IMAGE, a_task, document
+from shardlift.text.logs import configure_logs
+from shardlift.text.readable import duration
+from tests.support.clusters.samples import FINDING, IMAGE, a_task, document
 
 ATTACK = "a\x1b[2J\x1b]0;owned\x07\x9b31m\r\nerror: forged\u202egnp\u2066 \u2028 [red]b[/] [/] \x7f\udc80"
 SHOWN = r"a\x1b[2J\x1b]0;owned\x07\x9b31m\r\nerror: forged\u202egnp\u2066 \u2028 [red]b[/] [/] \x7f\udc80"

@@ -81,7 +81,7 @@ def test_a_person_at_the_terminal_is_asked(books, monkeypatch) -> None:
         def isatty(self) -> bool:
             return True
 
-    monkeypatch.setattr("shardlift.cli.upgrade_paths.at_terminal", lambda: True)
+    monkeypatch.setattr("shardlift.cli.commands.upgrade_paths.at_terminal", lambda: True)
     for answer, started in (("n\n", 0), ("y\n", 1)):
         monkeypatch.setattr("sys.stdin", Terminal(answer))
         code, _, err = books("upgrade", "books", "--to", "opensearch:3.4.0")

@@ -10,7 +10,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
-from shardlift.cli.client import Client, Server
+from shardlift.cli.connection.client import Client, Server
 from shardlift.cli.main import run
 from shardlift.emulator.testing import emulator
 from shardlift.errors import NotFoundError, ShardliftError, UsageError

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from shardlift.hosts.command_log import CommandLog
+from shardlift.hosts.ssh.command_log import CommandLog
 
 
 def test_it_has_each_change_and_each_failure_but_no_repeated_questions(tmp_path: Path) -> None:

@@ -8,9 +8,9 @@ from dataclasses import replace
 import pytest
 from rich.console import Console
 
-from shardlift.cli.progress import LineView, summary
+from shardlift.cli.display.progress import LineView, summary
 from shardlift.model import Wait, WaitKind
-from tests.samples import a_task, document
+from tests.support.clusters.samples import a_task, document
 
 NIGHTS = "mon-fri 01:00-05:00 Europe/Berlin"
 

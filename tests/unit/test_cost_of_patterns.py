@@ -17,15 +17,15 @@ import pytest
 
 import shardlift
 from shardlift.planning.allocation.filters import Named, matches
-from tests.regex_steps import Matcher
+from tests.support.regex_steps import Matcher
 
 SOURCE = Path(shardlift.__file__).parent
 METHODS = {"match", "fullmatch", "search", "sub", "subn", "split", "findall", "finditer"}
 # Files with a pattern that is slow or made of variables, and why no request and no user of a cluster can exploit it.
 EXEMPT = {
-    "hosts/moved_settings.py": "a choice of the literal names of hosts",
-    "hosts/node_certificates.py": "only the operator's configuration of a node",
-    "hosts/ssh_config.py": "only the operator's ssh_config",
+    "hosts/configuration/moved_settings.py": "a choice of the literal names of hosts",
+    "hosts/moving/node_certificates.py": "only the operator's configuration of a node",
+    "hosts/ssh/ssh_config.py": "only the operator's ssh_config",
     "planning/allocation/filters.py": "fnmatch makes the pattern; a test below tries it",
     "releases/removed_settings.py": "names from our own list, where each star stands between dots",
     "server/web/views/words.py": "the literal name of a cluster, and one number behind it",

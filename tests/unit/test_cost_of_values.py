@@ -25,8 +25,8 @@ from shardlift.model import values
 from shardlift.model.values import WrongValueError
 from shardlift.model.values.times import zone
 from shardlift.server.docs import openapi_document
-from tests.api_client import BASE, ApiClient
-from tests.api_world import NEW, make_world
+from tests.support.api.api_client import BASE, ApiClient
+from tests.support.api.api_world import NEW, make_world
 
 PARTS = (
     " ",

@@ -7,10 +7,10 @@ from itertools import pairwise
 
 import pytest
 
-from shardlift.hosts.translate import Release, role_words, translate_created
+from shardlift.hosts.configuration.translate import Release, role_words, translate_created
 from shardlift.model import EngineKind, Version
 from shardlift.releases.removed_settings import removed_in
-from tests.removed_settings import ADDS, gone
+from tests.support.removed_settings import ADDS, gone
 
 ES, OS = EngineKind.ELASTICSEARCH, EngineKind.OPENSEARCH
 

@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 
-from shardlift.clock import SystemClock
+from shardlift.background.loops import working
 from shardlift.emulator.server import Emulation, Shape
 from shardlift.errors import RefusedError
 from shardlift.model import Access, Policy
-from shardlift.server.working import working
-from shardlift.service.requests import UpgradeRequest
-from tests.api_client import assert_error, open_api
-from tests.api_world import World
+from shardlift.model.requests import UpgradeRequest
+from shardlift.system.clock import SystemClock
+from tests.support.api.api_client import assert_error, open_api
+from tests.support.api.api_world import World
 from tests.unit.adopted_nodes import NAMES, FakeCluster, start
 
 __all__ = ["start"]

@@ -11,11 +11,11 @@ import pytest
 import structlog
 
 from shardlift.model import Task, TaskKind, TaskStatus
+from shardlift.model.requests import UpgradeRequest
 from shardlift.server.css.schemas import UpgradeCoreBody
-from shardlift.service.requests import UpgradeRequest
-from tests.api_client import BASE, assert_error
-from tests.api_world import NEW, World, add_cluster, make_world
-from tests.samples import START
+from tests.support.api.api_client import BASE, assert_error
+from tests.support.api.api_world import NEW, World, add_cluster, make_world
+from tests.support.clusters.samples import START
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

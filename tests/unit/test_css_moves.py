@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from shardlift.model import Task, TaskKind
-from tests.api_client import assert_error
-from tests.api_world import World, add_cluster, make_world
+from tests.support.api.api_client import assert_error
+from tests.support.api.api_world import World, add_cluster, make_world
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

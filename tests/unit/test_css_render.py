@@ -23,8 +23,8 @@ from shardlift.model import (
 )
 from shardlift.server.css import documents
 from shardlift.server.css.clusters import cluster_detail
-from shardlift.service.presence import Presence
-from tests.samples import START, make_cluster, make_image, make_task
+from shardlift.watching.presence import Presence
+from tests.support.clusters.samples import START, make_cluster, make_image, make_task
 
 IMAGE = make_image("3.4.0")
 CLUSTER = make_cluster("project", make_image("2.19.4"))

@@ -8,8 +8,8 @@ import pytest
 
 from shardlift.emulator.fault_requests import FaultRequest, Faults
 from shardlift.model import FaultKind
-from tests.api_client import assert_error
-from tests.api_world import World, make_world
+from tests.support.api.api_client import assert_error
+from tests.support.api.api_world import World, make_world
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import pytest
 
+from shardlift.model.requests import MigrateRequest
 from shardlift.server.css import strict
 from shardlift.server.errors import ApiError
-from shardlift.service.requests import MigrateRequest
-from tests.api_client import assert_error
-from tests.api_world import World
-from tests.samples import make_cluster, make_image
+from tests.support.api.api_client import assert_error
+from tests.support.api.api_world import World
+from tests.support.clusters.samples import make_cluster, make_image
 
 CLUSTER = make_cluster("project", make_image("2.19.4"))
 ONE_ZONE = replace(CLUSTER, nodes=tuple(replace(node, zone="a") for node in CLUSTER.nodes))

@@ -10,8 +10,8 @@ import httpx
 import pytest
 
 from shardlift.demo.css_client import CssClient, CssError
+from shardlift.model.requests import Credentials
 from shardlift.server.auth.signing import WireRequest, parse_authorization, verify
-from shardlift.service.requests import Credentials
 
 CREDENTIALS = Credentials("http://127.0.0.1:1", "p1", "demo", "AKDEMO", "sk-demo", "token")
 

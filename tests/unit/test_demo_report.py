@@ -13,7 +13,7 @@ from shardlift.demo.report import Report, boots_s, failing_step
 from shardlift.demo.stage import Probed
 from shardlift.demo.verify import Verified
 from shardlift.model import Strategy, TaskStatus
-from tests.samples import IMAGE, a_task
+from tests.support.clusters.samples import IMAGE, a_task
 
 
 def report(**changes: object) -> Report:

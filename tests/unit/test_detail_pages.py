@@ -20,9 +20,9 @@ from shardlift.service.service import Service
 from shardlift.store.database import Database
 from shardlift.store.journal import Journal
 from shardlift.store.store import Store
-from tests.polled import another_process, polled
-from tests.samples import make_task
-from tests.worlds import NEW, Lab, open_lab
+from tests.support.api.polled import another_process, polled
+from tests.support.clusters.samples import make_task
+from tests.support.clusters.worlds import NEW, Lab, open_lab
 
 VIRTUAL_TIME = True
 

@@ -11,8 +11,8 @@ from sqlalchemy import event
 from shardlift.model import TaskKind
 from shardlift.store.sqlite import open_database
 from shardlift.store.store import _PAGE, _TOTAL, Store
-from tests.samples import START, make_task
-from tests.worlds import NEW, make_cluster
+from tests.support.clusters.samples import START, make_task
+from tests.support.clusters.worlds import NEW, make_cluster
 
 
 async def test_no_query_of_a_poll_reads_a_whole_table(tmp_path: Path) -> None:

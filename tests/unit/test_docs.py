@@ -9,13 +9,14 @@ from typing import Any
 
 import pytest
 
-from shardlift.cli.docs import anchor, find, headings, pages
+from shardlift.cli.commands.docs import anchor, find, headings, pages
 from shardlift.cli.main import COMMANDS
 from shardlift.model import Gates, Strategy, SubStep, WaitAction, commands_for
-from shardlift.planning import blocked_copies, new_indices
+from shardlift.planning.advice import blocked_copies
+from shardlift.planning.estimates import new_indices
 from shardlift.planning.gates import gates_unknown
-from shardlift.service.checking import CLUSTER_FREE
-from shardlift.service.moves import ZONE_KNOWN
+from shardlift.service.tasks.moves import ZONE_KNOWN
+from shardlift.work.checking.check import CLUSTER_FREE
 from tests.unit.test_tools import load_tool
 
 ROOT = Path(__file__).parents[2]

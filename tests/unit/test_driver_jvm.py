@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from shardlift.config.settings import Settings
 from shardlift.errors import DriverError, UsageError
-from shardlift.hosts.jvm import Jvm, choose, feature_of, find, java_for, probe, reachable
-from shardlift.hosts.users import NodeUser, node_user
-from shardlift.settings import Settings
-from tests.driver_fakes import make_java, open_home
+from shardlift.hosts.local.jvm import Jvm, choose, feature_of, find, java_for, probe, reachable
+from shardlift.hosts.local.users import NodeUser, node_user
+from tests.support.hosts.driver_fakes import make_java, open_home
 
 
 @dataclass(frozen=True)

@@ -24,11 +24,11 @@ from shardlift.model import (
     TaskKind,
     Version,
 )
-from shardlift.planning.dry_run import forecast, plan_and_forecast
-from shardlift.planning.planner import draft_plan
+from shardlift.planning.plan.dry_run import forecast, plan_and_forecast
+from shardlift.planning.plan.planner import draft_plan
 from shardlift.planning.rules.rule_input import RuleInput
-from tests.dry_run_clusters import AWARE, ROUTING, Naive, many
-from tests.observations import CLUSTER, NAMES, NEW, copy, index, member, rule_input
+from tests.support.clusters.dry_run_clusters import AWARE, ROUTING, Naive, many
+from tests.support.clusters.observations import CLUSTER, NAMES, NEW, copy, index, member, rule_input
 
 A, B, C = NAMES
 SETTINGS: tuple[dict[str, str], ...] = (

@@ -7,22 +7,23 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.cli.forecast import print_forecast
+from shardlift.cli.display.forecast import print_forecast
 from shardlift.errors import EngineError, RefusedError
 from shardlift.model import Severity, Strategy
+from shardlift.model.requests import UpgradeRequest
 from shardlift.planning.allocation.deciders import objections
 from shardlift.planning.allocation.state import build_state
-from shardlift.planning.dry_run import forecast
-from shardlift.planning.planner import draft_plan
+from shardlift.planning.plan.dry_run import forecast
+from shardlift.planning.plan.planner import draft_plan
 from shardlift.server.native.schemas import CheckAnswer, ForecastDocument, PlanDocument
-from shardlift.service.requests import CheckReport, UpgradeRequest
 from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.build import build_world
 from shardlift.simulator.deciders import verdicts
 from shardlift.simulator.parts import IndexSpec
-from tests.fast_clock import FastClock
-from tests.observations import rule_input
-from tests.worlds import NEW, OLD, Lab, make_cluster, open_lab
+from shardlift.work.checking.reports import CheckReport
+from tests.support.clusters.fast_clock import FastClock
+from tests.support.clusters.observations import rule_input
+from tests.support.clusters.worlds import NEW, OLD, Lab, make_cluster, open_lab
 
 AWARE = "cluster.routing.allocation.awareness.attributes"
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from shardlift.model import Strategy
-from shardlift.planning.dry_run import forecast
-from shardlift.planning.planner import draft_plan
-from tests.dry_run_clusters import Naive, large_cluster
+from shardlift.planning.plan.dry_run import forecast
+from shardlift.planning.plan.planner import draft_plan
+from tests.support.clusters.dry_run_clusters import Naive, large_cluster
 
 
 @pytest.mark.parametrize("kind", ["plain", "aware", "limited", "segment"])

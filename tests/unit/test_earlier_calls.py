@@ -15,11 +15,11 @@ from shardlift.emulator.faults import create_app_with_faults
 from shardlift.emulator.testing import emulator
 from shardlift.errors import error_of
 from shardlift.model import InstanceType, Simulation, Strategy, WaitKind
-from shardlift.service.requests import CreateCluster, NodeGroup
+from shardlift.model.requests import CreateCluster, NodeGroup
 from shardlift.store.codec import wait_from
-from tests.api_client import assert_error, open_api
-from tests.api_world import NEW, OLD, World, make_world
-from tests.rest_cluster import Member, RestCluster, serving
+from tests.support.api.api_client import assert_error, open_api
+from tests.support.api.api_world import NEW, OLD, World, make_world
+from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 
 PATCH = "opensearch:2.19.5"
 

@@ -9,8 +9,8 @@ import pytest
 from shardlift.emulator.fault_requests import FaultRequest, Faults
 from shardlift.errors import BusyError, UsageError
 from shardlift.model import FaultKind
-from tests.api_world import World
-from tests.samples import make_cluster
+from tests.support.api.api_world import World
+from tests.support.clusters.samples import make_cluster
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

@@ -17,7 +17,7 @@ from shardlift.engine.calls import Call
 from shardlift.engine.transport import error_reason
 from shardlift.model import CopyState, EngineKind, Health, ShardCopy, Version
 from shardlift.planning.safety import last_copies
-from tests.rest_cluster import filtered
+from tests.support.clusters.rest_cluster import filtered
 
 DATA = Path(__file__).parent.parent / "data" / "engine"
 CLUSTERS = sorted(path.name for path in DATA.iterdir())

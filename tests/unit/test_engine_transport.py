@@ -15,8 +15,8 @@ from shardlift.engine.rest import RestEngine, enter
 from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError, UsageError
 from shardlift.model import Access
-from shardlift.tls import default_context
-from tests.certificates import NOW, Authority, trusting
+from shardlift.system.tls import default_context
+from tests.support.hosts.certificates import NOW, Authority, trusting
 from tests.unit.engine_servers import (
     HANG,
     NO_MASTER,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shardlift.environment_file import variables
+from shardlift.config.environment_file import variables
 
 
 @pytest.mark.parametrize(

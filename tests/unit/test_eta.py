@@ -10,8 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from shardlift.model import AT_ONCE, StepStatus, Task, TaskStatus
-from shardlift.planning.eta import Eta, eta
-from tests.eta_tasks import (
+from shardlift.planning.estimates.eta import Eta, eta
+from tests.support.clusters.eta_tasks import (
     IMAGE,
     NODE_S,
     NODES,
@@ -22,7 +22,7 @@ from tests.eta_tasks import (
     task_after,
     with_row,
 )
-from tests.samples import START, make_cluster, make_task
+from tests.support.clusters.samples import START, make_cluster, make_task
 
 BOOT = 10
 SECONDS = st.floats(0, 1e5)

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from shardlift.model import FinalBalancing, Leaving, Task
-from tests.eta_tasks import ORDERS, eta_s, evacuated, with_row
+from tests.support.clusters.eta_tasks import ORDERS, eta_s, evacuated, with_row
 
 
 def leaving(moved: dict[str, int], plan: Leaving | None = None, *, left: dict[str, int] | None = None) -> Task:

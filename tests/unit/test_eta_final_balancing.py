@@ -6,12 +6,12 @@ from dataclasses import replace
 
 from shardlift.model import ClusterSettings, FinalBalancing, Leaving, Task
 from shardlift.planning.allocation.state import build_state
-from shardlift.planning.eta import eta
-from shardlift.planning.final_balancing import final_balancing
+from shardlift.planning.estimates.eta import eta
+from shardlift.planning.estimates.final_balancing import final_balancing
 from shardlift.store.codec import plan_from, plan_to_json
-from tests import observations
-from tests.eta_tasks import NODE_S, NODES, ORDERS, eta_s, evacuated, now_of
-from tests.observations import NAMES, copy, index, member
+from tests.support.clusters import observations
+from tests.support.clusters.eta_tasks import NODE_S, NODES, ORDERS, eta_s, evacuated, now_of
+from tests.support.clusters.observations import NAMES, copy, index, member
 
 NO_SETTINGS = ClusterSettings()
 

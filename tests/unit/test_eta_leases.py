@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from shardlift.model import RetainedCopy, Task
-from shardlift.planning.lease_wait import behind_again
-from tests.eta_tasks import NODE_S, NODES, ORDERS, eta_s, task_after, with_row
+from shardlift.planning.estimates.lease_wait import behind_again
+from tests.support.clusters.eta_tasks import NODE_S, NODES, ORDERS, eta_s, task_after, with_row
 
 HOLD = 4
 

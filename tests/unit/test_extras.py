@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 
 from shardlift.errors import DriverError, ShardliftError, UsageError
-from shardlift.hosts.agent import program
+from shardlift.hosts.agent.systemd import program
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.extras import Extra, Extras, read_extra
 from shardlift.model import Installed, PluginSeen
 from shardlift.releases.built_in import is_built_in
-from tests.fake_agent import remote
-from tests.observations import CLUSTER, NEW
+from tests.support.clusters.observations import CLUSTER, NEW
+from tests.support.hosts.fake_agent import remote
 
 PROGRAM = 0o100755 << 16
 PACKAGES = {"deb": b"!<arch>\ndebian-binary   1700000000  0 ", "rpm": b"\xed\xab\xee\xdb\x03\x00\x00\x00"}

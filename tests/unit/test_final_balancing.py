@@ -12,7 +12,7 @@ from shardlift.execution.cluster_settings import restore_cluster
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import ClusterSettings, FinalBalancing, HealthSeen, Recovery
 from shardlift.trials.time import VirtualClock
-from tests.observations import seen
+from tests.support.clusters.observations import seen
 
 VIRTUAL_TIME = True
 

@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from shardlift.execution.resume_state import ResumeState
-from shardlift.hosts.node_agent import UnitProcess, UnitState
+from shardlift.execution.nodes.resume_state import ResumeState
+from shardlift.hosts.agent.node import UnitProcess, UnitState
 from shardlift.hosts.protocol import Completed
 from shardlift.model import Installed, NewHost, NodePlan, NodeSeen, Policy, StepRow, StepStatus, SubStep
 from shardlift.store.journal import Control
-from tests.fake_agent import remote
-from tests.observations import CLUSTER, NEW, member
+from tests.support.clusters.observations import CLUSTER, NEW, member
+from tests.support.hosts.fake_agent import remote
 
 NODE = replace(CLUSTER.nodes[0], image_id="opensearch:2.19.4")
 TARGET = str(NEW.version)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from shardlift.engine.handshake import served_until
-from tests.certificates import NOW, Authority, trusting
+from tests.support.hosts.certificates import NOW, Authority, trusting
 from tests.unit.engine_servers import FakeNode, Reply, always, listening, unused_url
 
 

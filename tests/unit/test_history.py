@@ -6,12 +6,12 @@ from datetime import timedelta
 
 import pytest
 
+from shardlift.background.loops import working
 from shardlift.model import Task, TaskStatus
-from shardlift.server.working import working
 from shardlift.store.history import forget_before
 from shardlift.store.journal import Journal
-from tests.samples import make_task
-from tests.worlds import NEW, Lab
+from tests.support.clusters.samples import make_task
+from tests.support.clusters.worlds import NEW, Lab
 
 VIRTUAL_TIME = True
 DAY = timedelta(days=1)

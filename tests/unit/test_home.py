@@ -17,17 +17,17 @@ from pathlib import Path
 
 import pytest
 
+from shardlift.cli.connection.session import Session, own_server
 from shardlift.cli.main import run
-from shardlift.cli.session import Session, own_server
-from shardlift.home import file_lock, home_id, write_file
+from shardlift.config.home import file_lock, home_id, write_file
+from shardlift.config.settings import Settings
+from shardlift.model.requests import Credentials
 from shardlift.server.backends import open_home_service
-from shardlift.service.profile import first_project, read_credentials, write_credentials
-from shardlift.service.requests import Credentials
-from shardlift.settings import Settings
-from shardlift.start_mark import start_mark
-from tests import needs
-from tests.driver_fakes import make_archive
-from tests.samples import Raises
+from shardlift.service.home.profile import first_project, read_credentials, write_credentials
+from shardlift.system.start_mark import start_mark
+from tests.support import needs
+from tests.support.clusters.samples import Raises
+from tests.support.hosts.driver_fakes import make_archive
 
 _HOME_MODE = 0o711 if os.geteuid() == 0 else 0o700
 Shardlift = Callable[..., tuple[int, str, str]]

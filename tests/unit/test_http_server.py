@@ -10,7 +10,7 @@ import pytest
 from fastapi import FastAPI, Request
 
 from shardlift.server.http_server import HEAD_MAX_BYTES
-from tests.served import served
+from tests.support.api.served import served
 
 _PATIENCE_S = 30
 CHUNK = b"400\r\n" + b"x" * 1024 + b"\r\n"

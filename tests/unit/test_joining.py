@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from shardlift.execution.joining import another_joins
-from tests.worlds import Lab
+from shardlift.execution.nodes.joining import another_joins
+from tests.support.clusters.worlds import Lab
 
 VIRTUAL_TIME = True
 

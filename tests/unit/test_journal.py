@@ -26,8 +26,8 @@ from shardlift.store.courses import course_of, write_courses
 from shardlift.store.journal import Journal, changes_of, held_settings
 from shardlift.store.store import set_policy
 from shardlift.store.upgrade_paths import UpgradePathStore
-from tests.samples import IMAGE, make_cluster
-from tests.worlds import NEW, Lab
+from tests.support.clusters.samples import IMAGE, make_cluster
+from tests.support.clusters.worlds import NEW, Lab
 
 pytestmark = pytest.mark.databases
 VIRTUAL_TIME = True
@@ -166,7 +166,7 @@ async def test_what_people_want_reaches_the_running_task(lab: Lab) -> None:
     await journal.rest(task.id, Wait(WaitKind.WINDOW, "its window", until=opens), pause=False)
     rests = await lab.task(task)
     assert (rests.at_rest, rests.hold_until) == (True, opens)
-    await journal.go_on(task.id)
+    await journal.mark_active(task.id)
     await journal.waiting(task.id, Wait(WaitKind.GATES, "an open gate"))
     now = await lab.task(task)
     assert (now.at_rest, now.hold_until, now.waits.reason) == (False, None, "an open gate")

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shardlift.hosts.change import Change
-from shardlift.hosts.jvm_options import merge_lines, translate_jvm_options
-from shardlift.hosts.translate import Release
+from shardlift.hosts.configuration.change import Change
+from shardlift.hosts.configuration.jvm_options import merge_lines, translate_jvm_options
+from shardlift.hosts.configuration.translate import Release
 from shardlift.model import EngineKind, Version
 
 DEFAULTS = Path(__file__).parent.parent / "data" / "config"

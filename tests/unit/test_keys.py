@@ -15,13 +15,13 @@ import pytest
 from sqlalchemy import select, update
 from sqlalchemy.exc import IntegrityError
 
+from shardlift.access.keys import _Cache
 from shardlift.errors import BusyError, NotFoundError, ShardliftError, UsageError
-from shardlift.service.keys import _Cache
 from shardlift.store.encryption import Encryption, EncryptionError, key_id_of
 from shardlift.store.keys import token_digest
 from shardlift.store.tables import access_key
-from tests.api_client import ApiClient, clusters, open_api
-from tests.page_client import with_token
+from tests.support.api.api_client import ApiClient, clusters, open_api
+from tests.support.api.page_client import with_token
 
 pytestmark = pytest.mark.databases
 

@@ -6,12 +6,12 @@ from datetime import timedelta
 
 import pytest
 
-from shardlift.cli.existing import snapshots
-from shardlift.clock import SystemClock
+from shardlift.cli.commands.existing import snapshots
 from shardlift.model import BackupSeen
 from shardlift.planning.snapshots import last_snapshots
 from shardlift.server.native.schemas import LastSnapshotsDocument
-from tests.observations import index, rule_input
+from shardlift.system.clock import SystemClock
+from tests.support.clusters.observations import index, rule_input
 
 NOW = SystemClock().now()
 

@@ -13,7 +13,7 @@ from shardlift.errors import FencedError
 from shardlift.store.journal import Journal
 from shardlift.store.leases import Lease, Leases
 from shardlift.trials.time import VirtualClock
-from tests.worlds import Lab
+from tests.support.clusters.worlds import Lab
 
 pytestmark = pytest.mark.databases
 

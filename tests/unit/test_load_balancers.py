@@ -17,11 +17,11 @@ from shardlift.errors import HookError, UsageError
 from shardlift.load_balancers.haproxy import Haproxy
 from shardlift.load_balancers.http import HttpHook
 from shardlift.model import HookKind, TrafficAction, TrafficHook, filled, values_of
-from shardlift.service.hooks import validated
+from shardlift.service.clusters.hooks import validated
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import HookStore
-from tests.samples import make_cluster, make_image
-from tests.worlds import open_lab
+from tests.support.clusters.samples import make_cluster, make_image
+from tests.support.clusters.worlds import open_lab
 
 NODES = make_cluster("p", make_image("2.19.4")).nodes
 NODE = NODES[0]

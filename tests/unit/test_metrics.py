@@ -11,10 +11,10 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from shardlift.model import TaskStatus, Wait, WaitKind
 from shardlift.server.metrics import task_state
-from tests.api_client import open_api
-from tests.api_world import World, make_world
-from tests.observations import CLUSTER, NEW
-from tests.samples import make_task
+from tests.support.api.api_client import open_api
+from tests.support.api.api_world import World, make_world
+from tests.support.clusters.observations import CLUSTER, NEW
+from tests.support.clusters.samples import make_task
 
 ROOT = Path(__file__).parents[2]
 RULES = ROOT / "deploy/prometheus/alerts.yml"

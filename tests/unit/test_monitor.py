@@ -13,15 +13,15 @@ from sqlalchemy import update
 from shardlift.errors import EngineError
 from shardlift.model import Health
 from shardlift.model.course import POINTS_MAX, Course, Point, Served
-from shardlift.service.courses import Recorder
-from shardlift.service.monitor import Monitor, Reading
 from shardlift.store.courses import course_of
 from shardlift.store.sqlite import open_database
 from shardlift.store.store import Store
 from shardlift.store.tables import step
-from tests.api_client import HandClock
-from tests.observations import CLUSTER, NAMES, member
-from tests.samples import IMAGE, START, make_cluster, make_task
+from shardlift.watching.courses import Recorder
+from shardlift.watching.monitor import Monitor, Reading
+from tests.support.api.api_client import HandClock
+from tests.support.clusters.observations import CLUSTER, NAMES, member
+from tests.support.clusters.samples import IMAGE, START, make_cluster, make_task
 
 NODES = tuple(map(member, NAMES))
 

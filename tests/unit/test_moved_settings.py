@@ -4,8 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from shardlift.hosts.moved_settings import HOSTS_FILE, Arrival, host_names, moved_file, with_forced, without_bootstrap
-from shardlift.hosts.yaml_settings import SettingsFile
+from shardlift.hosts.configuration.moved_settings import (
+    HOSTS_FILE,
+    Arrival,
+    host_names,
+    moved_file,
+    with_forced,
+    without_bootstrap,
+)
+from shardlift.hosts.configuration.yaml_settings import SettingsFile
 from shardlift.model import ForcedZones
 
 FILE = "elasticsearch.yml"

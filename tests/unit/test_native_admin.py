@@ -13,11 +13,11 @@ import httpx
 import pytest
 from sqlalchemy import create_engine
 
-from shardlift.service.profile import first_project, read_credentials
-from shardlift.service.requests import Credentials
+from shardlift.model.requests import Credentials
+from shardlift.service.home.profile import first_project, read_credentials
 from shardlift.store import schema
-from tests.api_client import BASE, ApiClient, assert_error, open_api
-from tests.driver_fakes import make_archive
+from tests.support.api.api_client import BASE, ApiClient, assert_error, open_api
+from tests.support.hosts.driver_fakes import make_archive
 
 ADMINISTRATORS = [
     ("GET", "/projects"),

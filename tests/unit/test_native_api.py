@@ -11,8 +11,8 @@ import pytest
 
 from shardlift.model import Policy, StepStatus, Task, TaskStatus, Wait, WaitKind, Window
 from shardlift.store.journal import Journal
-from tests.api_client import assert_error
-from tests.api_world import NEW, World
+from tests.support.api.api_client import assert_error
+from tests.support.api.api_world import NEW, World
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

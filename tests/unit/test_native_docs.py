@@ -13,7 +13,7 @@ import pytest_asyncio
 from starlette.types import Message
 
 from shardlift.server.docs import as_openapi_30
-from tests.api_client import BASE, ApiClient
+from tests.support.api.api_client import BASE, ApiClient
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from shardlift.model import InstanceType, Simulation
-from shardlift.service.requests import CreateCluster, Credentials, NodeGroup
-from tests.api_client import ApiClient, open_api
+from shardlift.model.requests import CreateCluster, Credentials, NodeGroup
+from tests.support.api.api_client import ApiClient, open_api
 
 
 async def create_books(api: ApiClient) -> tuple[Credentials, str]:

@@ -7,12 +7,12 @@ from dataclasses import replace
 import pytest
 
 from shardlift.model import CopyState, Health, HealthSeen, Strategy
+from shardlift.model.requests import UpgradeRequest
 from shardlift.planning.new_copies import needs_second_look, without_new_indices
 from shardlift.planning.rules.lists import check_plan
-from shardlift.service.requests import UpgradeRequest
 from shardlift.simulator.parts import IndexSpec
-from tests.observations import NAMES, copy, index, rule_input
-from tests.worlds import NEW, Lab
+from tests.support.clusters.observations import NAMES, copy, index, rule_input
+from tests.support.clusters.worlds import NEW, Lab
 
 VIRTUAL_TIME = True
 STARTING = HealthSeen(Health.YELLOW, 3, 3, 2, 0, 1, 1, 0, timed_out=False)

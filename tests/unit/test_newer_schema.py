@@ -6,7 +6,7 @@ import pytest
 from sqlalchemy import text
 
 from shardlift.model import StepStatus, SubStep
-from tests.worlds import Lab
+from tests.support.clusters.worlds import Lab
 
 VIRTUAL_TIME = True
 pytestmark = pytest.mark.databases

@@ -23,21 +23,21 @@ from opentelemetry.proto.trace.v1.trace_pb2 import Status
 from sqlalchemy import insert, select
 from structlog.testing import capture_logs
 
+from shardlift.background.apprise_channel import open_receivers, send
+from shardlift.background.notices import Notices, events_of, post_signed
+from shardlift.background.traces import send_trace
+from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
 from shardlift.model import TaskStatus, Wait, WaitKind
-from shardlift.server.apprise_channel import open_receivers, send
 from shardlift.server.metrics import metrics_text
-from shardlift.server.notices import Notices, events_of, post_signed
-from shardlift.server.traces import send_trace
-from shardlift.settings import Settings
 from shardlift.store.notices import NoticeRow, NoticeStore
 from shardlift.store.tables import cluster
-from tests.api_client import HandClock, open_api
-from tests.api_world import make_world
-from tests.certificates import Authority
-from tests.observations import CLUSTER, NEW
-from tests.samples import make_task
-from tests.web_receiver import Receiver, receiving, running
+from tests.support.api.api_client import HandClock, open_api
+from tests.support.api.api_world import make_world
+from tests.support.clusters.observations import CLUSTER, NEW
+from tests.support.clusters.samples import make_task
+from tests.support.hosts.certificates import Authority
+from tests.support.web_receiver import Receiver, receiving, running
 
 pytestmark = pytest.mark.databases
 

@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
+from shardlift.cli.connection.session import Home, Session
 from shardlift.cli.main import run
-from shardlift.cli.session import Home, Session
-from shardlift.settings import OLD_NAMES, Settings
+from shardlift.config.settings import OLD_NAMES, Settings
 from tests.unit.test_tools import load_tool
 
 FILES = sorted((Path(__file__).parents[1] / "data" / "offers").glob("*.json"))

@@ -16,12 +16,12 @@ from typing import Any
 
 import pytest
 
-from shardlift.service.backups import back_up, restore
-from shardlift.settings import Settings
+from shardlift.config.settings import Settings
+from shardlift.service.home.backups import back_up, restore
 from shardlift.store import schema
 from shardlift.store.sqlite import open_database
 from shardlift.store.sqlite_schema import update
-from tests.old_schema import age
+from tests.support.databases.old_schema import age
 
 Shardlift = Callable[..., tuple[int, Any, str]]
 _KEPT = ("project", "access_key")

@@ -6,11 +6,11 @@ import asyncio
 import threading
 from pathlib import Path
 
+from shardlift.access.audit import Act, acting
 from shardlift.images.store import ImageStore
-from shardlift.service.audit import Act, acting
 from shardlift.service.operations import OperationStatus, Progress
 from shardlift.store.database import StoreError
-from tests.api_client import ApiClient, open_api
+from tests.support.api.api_client import ApiClient, open_api
 
 
 async def _begin_endless(api: ApiClient) -> str:

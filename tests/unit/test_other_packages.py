@@ -11,8 +11,8 @@ from shardlift.errors import DriverError
 from shardlift.model import Installed, PluginSeen, TaskKind
 from shardlift.model.host_report import PasswordSource
 from shardlift.planning.rules.lists import check_plan
-from tests.fake_agent import remote
-from tests.observations import CLUSTER, HOST, NAMES, NEW, OLD, rule_input
+from tests.support.clusters.observations import CLUSTER, HOST, NAMES, NEW, OLD, rule_input
+from tests.support.hosts.fake_agent import remote
 
 VIRTUAL_TIME = True
 

@@ -39,10 +39,10 @@ from shardlift.server.web.views.overview import overview
 from shardlift.server.web.views.standing import Standing, State
 from shardlift.server.web.views.task_lead import task_lead
 from shardlift.server.web.views.verdict import verdict
-from shardlift.service.canary import Comparison, since_start
-from shardlift.service.monitor import Reading
-from tests.observations import member
-from tests.samples import IMAGE, START, make_cluster, make_image, make_task
+from shardlift.watching.canary import Comparison, since_start
+from shardlift.watching.monitor import Reading
+from tests.support.clusters.observations import member
+from tests.support.clusters.samples import IMAGE, START, make_cluster, make_image, make_task
 
 CLUSTER = make_cluster("p1", make_image("2.19.4"), "books")
 ONE, TWO, THREE = (node.name for node in CLUSTER.nodes)

@@ -9,9 +9,9 @@ from sqlalchemy import select
 
 from shardlift.errors import BusyError
 from shardlift.model import Cluster, Policy, UpgradePathStatus, Window
-from shardlift.service.requests import UpgradeRequest
+from shardlift.model.requests import UpgradeRequest
 from shardlift.store.tables import route
-from tests.api_world import NEW, World, add_cluster
+from tests.support.api.api_world import NEW, World, add_cluster
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

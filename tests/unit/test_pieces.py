@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from shardlift.errors import DriverError
-from shardlift.hosts.pieces import clean
+from shardlift.hosts.moving.pieces import clean
 
 
 def entry(name: str, kind: bytes = tarfile.REGTYPE, mode: int = 0o640, to: str = "") -> tarfile.TarInfo:

@@ -11,9 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shardlift.model import InstanceType, Node, Plan, Severity, Strategy
-from shardlift.planning.batches import order_nodes
-from shardlift.planning.planner import draft_plan, plan_upgrade
-from tests.observations import CLUSTER, NAMES, NEW, copy, member, rule_input, seen
+from shardlift.planning.plan.batches import order_nodes
+from shardlift.planning.plan.planner import draft_plan, plan_upgrade
+from tests.support.clusters.observations import CLUSTER, NAMES, NEW, copy, member, rule_input, seen
 
 TIERS = ["data_frozen", "data_cold", "data_warm", "data_hot", "data", "ingest", "cluster_manager"]
 KINDS: tuple[tuple[InstanceType, tuple[str, ...]], ...] = (

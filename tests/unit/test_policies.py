@@ -9,14 +9,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shardlift.cli.options import gates_of
+from shardlift.cli.options.common import gates_of
 from shardlift.errors import UsageError
 from shardlift.model import Gates, Observation, OnBreach, Policy, Window, next_opening, open_at
 from shardlift.planning.gates import gate_findings, gates_unknown
-from shardlift.service.policies import policy_of
+from shardlift.service.tasks.policies import policy_of
 from shardlift.store.codec import policy_from, policy_to_json
-from tests.observations import NAMES, member
-from tests.observations import seen as healthy
+from tests.support.clusters.observations import NAMES, member
+from tests.support.clusters.observations import seen as healthy
 
 MONDAY = datetime(2026, 1, 5, tzinfo=UTC)
 

@@ -10,7 +10,7 @@ from urllib.parse import unquote
 import pytest
 
 import shardlift
-from shardlift.printed import named, request
+from shardlift.text.printed import named, request
 
 _METHOD = r"(?:GET|HEAD|POST|PUT|PATCH|DELETE)"
 # A value in the path or as the body. `GET _tasks: ...` begins an error, which nobody copies.

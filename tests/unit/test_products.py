@@ -9,11 +9,11 @@ import pytest
 
 from shardlift.engine import calls, parse
 from shardlift.model import EngineKind, NodeSeen, Policy, StepStatus, SubStep, TaskStatus, Version
-from shardlift.planning.by_hand import instruction, new_source, restart_instruction, upgrade_commands
+from shardlift.planning.advice.by_hand import instruction, new_source, restart_instruction, upgrade_commands
 from shardlift.server.web.views.cluster_lead import trouble_lead
-from shardlift.service.monitor import Reading
-from tests.observations import NEW, member
-from tests.samples import START
+from shardlift.watching.monitor import Reading
+from tests.support.clusters.observations import NEW, member
+from tests.support.clusters.samples import START
 from tests.unit.test_engine_parse import asked
 from tests.unit.test_page_views import GREEN, ONE, THREE, TWO, lead, standing, with_row
 

@@ -20,8 +20,8 @@ import pytest
 from joserfc import jwt
 from joserfc.jwk import RSAKey
 
-from tests.api_client import open_api
-from tests.page_client import Browser
+from tests.support.api.api_client import open_api
+from tests.support.api.page_client import Browser
 
 USUAL = ("openid", "email", "groups", "profile")
 

@@ -8,10 +8,10 @@ from pathlib import Path
 import httpx
 import pytest
 
+from shardlift.config.settings import load_settings
 from shardlift.errors import UsageError
-from shardlift.settings import load_settings
-from tests.api_client import clusters, open_api
-from tests.served import served_here
+from tests.support.api.api_client import clusters, open_api
+from tests.support.api.served import served_here
 
 
 def forged() -> Iterator[dict[str, str]]:

@@ -12,19 +12,19 @@ from pathlib import Path
 import pytest
 from sqlalchemy import insert, update
 
-from shardlift.clock import SystemClock
+from shardlift.config.settings import Settings
 from shardlift.model import TaskStatus, WaitKind
 from shardlift.server.backends import open_home_service
 from shardlift.server.metrics import metrics_text
 from shardlift.service.service import Service
-from shardlift.settings import Settings
 from shardlift.store.journal import Journal
 from shardlift.store.leases import Leases
 from shardlift.store.tables import cluster, setting_change, task
-from tests.api_client import open_api
-from tests.api_world import World, add_cluster, make_world
-from tests.old_schema import age
-from tests.worlds import open_lab
+from shardlift.system.clock import SystemClock
+from tests.support.api.api_client import open_api
+from tests.support.api.api_world import World, add_cluster, make_world
+from tests.support.clusters.worlds import open_lab
+from tests.support.databases.old_schema import age
 
 
 @asynccontextmanager

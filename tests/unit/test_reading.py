@@ -18,14 +18,14 @@ from cryptography.hazmat.primitives.serialization import (
     pkcs12,
 )
 
-from shardlift.cli.access import access_of, ssh_login
+from shardlift.cli.options.login import access_of, ssh_login
+from shardlift.config.reading import secret_of, text_of
 from shardlift.engine.access import tls_context
 from shardlift.errors import UsageError
 from shardlift.model import Access
-from shardlift.pem import pem_of
-from shardlift.reading import secret_of, text_of
-from shardlift.tls import check_files, server_context
-from tests.certificates import NOW, Authority
+from shardlift.system.pem import pem_of
+from shardlift.system.tls import check_files, server_context
+from tests.support.hosts.certificates import NOW, Authority
 
 PASSWORD = "geheim-ü"
 ENCODED = base64.b64encode(b"id1:key1").decode()

@@ -7,7 +7,7 @@ import pytest
 from shardlift.errors import FencedError, UsageError
 from shardlift.model import Task
 from shardlift.store.journal import Journal
-from tests.worlds import Lab
+from tests.support.clusters.worlds import Lab
 
 pytestmark = pytest.mark.databases
 

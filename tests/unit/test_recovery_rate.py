@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shardlift.model import Gates, NodeSeen
-from shardlift.planning.recovery_rate import (
+from shardlift.planning.estimates.recovery_rate import (
     Load,
     base_limit_bytes,
     judge_load,
@@ -18,7 +18,7 @@ from shardlift.planning.recovery_rate import (
     limit_text,
     next_limit_bytes,
 )
-from tests.observations import NAMES, member
+from tests.support.clusters.observations import NAMES, member
 
 MIB = 2**20
 BASE = 40 * MIB

@@ -9,8 +9,8 @@ import pytest
 
 from shardlift.errors import DriverError
 from shardlift.model import Installed, Rehearsal
-from tests.fake_agent import remote
-from tests.observations import CLUSTER, HOST, NEW
+from tests.support.clusters.observations import CLUSTER, HOST, NEW
+from tests.support.hosts.fake_agent import remote
 
 NODE = replace(CLUSTER.nodes[0], image_id="opensearch:2.19.4")  # like any node that Shardlift has adopted
 

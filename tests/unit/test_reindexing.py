@@ -8,12 +8,12 @@ from collections.abc import Callable
 import pytest
 
 from shardlift.errors import EngineError, FencedError, RefusedError, ShardliftError
-from shardlift.execution.reindexing import Reindexing
 from shardlift.model import EngineKind, IndexBody, ReindexPlan, Version
-from shardlift.planning.reindexing import plan_rebuilds, too_old
+from shardlift.planning.paths.reindexing import plan_rebuilds, too_old
 from shardlift.simulator.build import sim_image
 from shardlift.simulator.reindexing import count
-from tests.worlds import Crash, Lab
+from shardlift.work.rebuild_index import Reindexing
+from tests.support.clusters.worlds import Crash, Lab
 
 VIRTUAL_TIME = True
 

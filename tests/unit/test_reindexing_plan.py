@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from shardlift.model import EngineKind, IndexBody, IndexSeen, ReindexPlan, Version
-from shardlift.planning.recovery_rate import Load
-from shardlift.planning.reindexing import (
+from shardlift.planning.estimates.recovery_rate import Load
+from shardlift.planning.paths.reindexing import (
     RATE_LEAST,
     RATE_MOST,
     late_settings,
@@ -19,7 +19,7 @@ from shardlift.planning.reindexing import (
     useless,
 )
 from shardlift.simulator.build import sim_image
-from tests.observations import NAMES, copy, index, member, seen
+from tests.support.clusters.observations import NAMES, copy, index, member, seen
 
 ES = EngineKind.ELASTICSEARCH
 TARGET = sim_image("9.2.4", ES)

@@ -10,15 +10,16 @@ from urllib.parse import unquote
 import pytest
 import typer
 
-from shardlift.cli import moves
-from shardlift.cli.existing import snapshots
+from shardlift.cli.commands import moves
+from shardlift.cli.commands.existing import snapshots
 from shardlift.model import ClusterSettings, EngineKind, Finding, Severity, Strategy, TaskKind, Version
-from shardlift.planning.changes import each_change
-from shardlift.planning.dry_run import plan_and_forecast
-from shardlift.planning.remedies import remedy
+from shardlift.planning.advice.changes import each_change
+from shardlift.planning.advice.remedies import remedy
+from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.lists import check_node
 from shardlift.planning.rules.rule_input import RuleInput
-from tests.observations import (
+from tests.remedies.reading import Ask, Way, commands, ways
+from tests.support.clusters.observations import (
     AWARENESS,
     CLUSTER,
     NAMES,
@@ -30,7 +31,6 @@ from tests.observations import (
     to_elasticsearch_9,
     with_roles,
 )
-from tests.remedies.reading import Ask, Way, commands, ways
 from tests.unit.test_rules import BLOCKS, BLOCKS_ORDER, WARNS
 
 TASKS: dict[str, tuple[str, dict[str, object]]] = {

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from shardlift.errors import DriverError
-from shardlift.hosts.agent import HostAgent, Installation, JobState, digest
-from shardlift.hosts.node_agent import UnitProcess, UnitState
+from shardlift.hosts.agent.node import UnitProcess, UnitState
+from shardlift.hosts.agent.systemd import HostAgent, Installation, JobState, digest
 from shardlift.hosts.protocol import CannotRevertError, Completed, HostUnreachableError, ProcessSeen
 from shardlift.model import Installed
-from tests.fake_agent import FakeAgent, remote
-from tests.observations import CLUSTER, NEW
+from tests.support.clusters.observations import CLUSTER, NEW
+from tests.support.hosts.fake_agent import FakeAgent, remote
 
 VIRTUAL_TIME = True
 

@@ -7,13 +7,13 @@ from dataclasses import replace
 import pytest
 
 from shardlift.errors import DriverError
-from shardlift.hosts.translate import Release, translate_settings
+from shardlift.hosts.configuration.translate import Release, translate_settings
 from shardlift.images.catalogue import Catalogue
 from shardlift.model import Finding, HostSeen, Readiness, Severity
 from shardlift.planning.rules.removed_settings import no_removed_settings
 from shardlift.releases.removed_settings import all_removed, removed_in
-from tests.observations import HOST, NAMES, NEW, member, rule_input
-from tests.removed_settings import ADDS, gone, known, release
+from tests.support.clusters.observations import HOST, NAMES, NEW, member, rule_input
+from tests.support.removed_settings import ADDS, gone, known, release
 
 # Elasticsearch 8 still reads these, but only to ignore or to refuse them.
 STILL_READ = {

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from shardlift.engine import calls, parse
 from shardlift.model import ClusterSettings, Recovery, RetainedCopy
-from shardlift.planning.lease_wait import best_wait_s, copy_rate, renewed_within_s
-from shardlift.planning.recovery_rate import RECOVERY_LIMIT
+from shardlift.planning.estimates.lease_wait import best_wait_s, copy_rate, renewed_within_s
+from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT
 from shardlift.simulator.parts import MIB
 
 

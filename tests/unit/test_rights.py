@@ -14,22 +14,22 @@ import pytest
 import pytest_asyncio
 from fastapi.routing import iter_route_contexts
 
-from shardlift.clock import SystemClock
+from shardlift.access.sessions import Person, Role
 from shardlift.emulator.faults import create_app_with_faults
 from shardlift.model import Access, SshLogin, Wait, WaitKind
+from shardlift.model.requests import Credentials, UpgradeRequest
 from shardlift.server.auth.signing import sign
 from shardlift.server.web.live import SIGNED_OUT
-from shardlift.service.requests import Credentials, UpgradeRequest
-from shardlift.service.sessions import Person, Role
 from shardlift.store.copying import rows_now
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import seal_access
 from shardlift.store.upgrade_paths import UpgradePathStore
-from tests.api_client import ApiClient, assert_error, open_api
-from tests.api_world import NEW, World, add_cluster, make_world
-from tests.deeds import CALLS, Call
-from tests.page_client import BASE, Browser, entered, page_link, with_token
-from tests.samples import make_cluster
+from shardlift.system.clock import SystemClock
+from tests.support.api.api_client import ApiClient, assert_error, open_api
+from tests.support.api.api_world import NEW, World, add_cluster, make_world
+from tests.support.api.page_client import BASE, Browser, entered, page_link, with_token
+from tests.support.api.rights import CALLS, Call
+from tests.support.clusters.samples import make_cluster
 from tests.unit.test_docs import rows
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
@@ -109,7 +109,9 @@ async def stored(world: World) -> object:
 async def test_each_route_has_a_deed_and_each_deed_a_level(api: ApiClient) -> None:
     routes = iter_route_contexts(create_app_with_faults(api.service).routes)
     served = {(method, route.path) for route in routes for method in route.methods}
-    assert sorted(served - {(call.method, call.path) for call in CALLS}) == [], "say in tests/deeds.py what it does"
+    assert sorted(served - {(call.method, call.path) for call in CALLS}) == [], (
+        "say in tests/support/api/rights.py what it does"
+    )
     patterns = [(method, re.sub(r"{(action|kind)}", r"[^/]+", path)) for method, path in served]
     assert [
         str(one) for one in CALLS if not any(one.method == m and re.fullmatch(p, one.path) for m, p in patterns)

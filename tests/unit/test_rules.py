@@ -33,7 +33,7 @@ from shardlift.model import (
 from shardlift.planning.rules.lists import BATCH_RULES, NODE_RULES, PLAN_RULES, check_batches, check_node, check_plan
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.rules.unassigned import unexplained_unassigned
-from tests.observations import (
+from tests.support.clusters.observations import (
     AWARENESS,
     CLUSTER,
     HOST,

@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
+from shardlift.hosts.moving.transport_certificates import transport_certificates
 from shardlift.hosts.protocol import HostUnreachableError
-from shardlift.hosts.transport_certificates import transport_certificates
 from shardlift.model import Finding, Policy, Readiness, Severity, Strategy, TaskKind
 from shardlift.model.host_report import PasswordSource
+from shardlift.model.requests import Intent
 from shardlift.planning.rules.lists import check_plan
-from shardlift.service.host_reports import host_reports
-from shardlift.service.requests import Intent
-from tests.fake_agent import remote
-from tests.observations import CLUSTER, HOST, NAMES, NEW, rule_input
+from shardlift.work.checking.host_reports import host_reports
+from tests.support.clusters.observations import CLUSTER, HOST, NAMES, NEW, rule_input
+from tests.support.hosts.fake_agent import remote
 
 BLOCK, WARN = Severity.BLOCK, Severity.WARN
 IN_UNIT = PasswordSource("unit", "/etc/secret", certain=True)

@@ -8,7 +8,7 @@ import pytest
 
 from shardlift.model import EngineKind, Readiness, Severity, TaskKind, TemplateSeen, Version
 from shardlift.planning.rules.lists import check_plan
-from tests.observations import NAMES, NEW, index, member, rule_input
+from tests.support.clusters.observations import NAMES, NEW, index, member, rule_input
 
 WAZUH = "/usr/share/wazuh-indexer"
 DATA_NODE = "/usr/share/graylog-datanode/dist/opensearch-2.19.4-linux-x64"

@@ -23,8 +23,8 @@ from shardlift.model import (
 )
 from shardlift.planning.rules.lists import check_batches, check_node, check_plan
 from shardlift.planning.rules.rule_input import RuleInput
-from tests.observations import NEW, copy, index, member, seen
-from tests.worlds import make_cluster
+from tests.support.clusters.observations import NEW, copy, index, member, seen
+from tests.support.clusters.worlds import make_cluster
 
 CLUSTER = make_cluster("p" * 32, 4, ("zone-a", "zone-b"))
 NAMES = [node.name for node in CLUSTER.nodes]

@@ -23,15 +23,26 @@ from shardlift.model import (
     TemplateSeen,
     Version,
 )
-from shardlift.planning.later_hops import foreseen
-from shardlift.planning.new_indices import new_indices_findings
+from shardlift.planning.estimates.new_indices import new_indices_findings
+from shardlift.planning.paths.later_hops import foreseen
 from shardlift.planning.rules.lists import check_plan
 from shardlift.releases.data import tables
 from shardlift.releases.java import java_range
 from shardlift.releases.known_faults import faults_of
 from shardlift.releases.plain import host_release
 from shardlift.releases.removed_settings import all_removed, removed_in
-from tests.observations import CLUSTER, HOST, NAMES, NEW, OLD, index, member, rule_input, seen, to_elasticsearch_9
+from tests.support.clusters.observations import (
+    CLUSTER,
+    HOST,
+    NAMES,
+    NEW,
+    OLD,
+    index,
+    member,
+    rule_input,
+    seen,
+    to_elasticsearch_9,
+)
 
 MMAP = "index.store.hybrid.mmap.extensions"
 VALIDATE = "/_plugins/_security/api/validate"

@@ -8,8 +8,8 @@ import pytest
 
 from shardlift.model import ClusterSettings, EngineKind, Health, HealthSeen, Severity, Strategy, VotingSeen
 from shardlift.planning.rules.lists import check_batches, check_node, check_plan
-from tests.observations import CLUSTER, NAMES, NEW, copy, member, rule_input, rules_of, with_roles
-from tests.worlds import make_cluster
+from tests.support.clusters.observations import CLUSTER, NAMES, NEW, copy, member, rule_input, rules_of, with_roles
+from tests.support.clusters.worlds import make_cluster
 
 BLOCK, WARN = Severity.BLOCK, Severity.WARN
 FIRST, SECOND, LAST = CLUSTER.nodes

@@ -19,10 +19,10 @@ from shardlift.model import (
     TaskKind,
     Version,
 )
-from shardlift.planning.dry_run import plan_and_forecast
+from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.lists import check_node, check_plan
 from shardlift.planning.rules.rule_input import RuleInput
-from tests.observations import CLUSTER, NAMES, NEW, OLD, copy, index, member, rule_input
+from tests.support.clusters.observations import CLUSTER, NAMES, NEW, OLD, copy, index, member, rule_input
 
 A, B, C = NAMES
 OWN, SHARED = "index.routing.allocation.", "cluster.routing.allocation."

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from shardlift.model import EngineKind, Version
-from shardlift.planning.versions import cannot_open, hop_allowed, oldest_index
+from shardlift.planning.paths.versions import cannot_open, hop_allowed, oldest_index
 from shardlift.simulator.build import sim_image
-from tests.observations import index
+from tests.support.clusters.observations import index
 
 ES, OS = EngineKind.ELASTICSEARCH, EngineKind.OPENSEARCH
 

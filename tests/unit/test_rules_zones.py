@@ -9,7 +9,7 @@ import pytest
 from shardlift.model import AWARE_OF, ClusterSettings, ForcedZones, Severity
 from shardlift.planning.rules.lists import check_plan
 from shardlift.planning.rules.zones import forced_zones, held_settings, turns_aware
-from tests.observations import AWARENESS, NAMES, member, moved, rule_input, rules_of
+from tests.support.clusters.observations import AWARENESS, NAMES, member, moved, rule_input, rules_of
 
 FORCED_ZONES = AWARENESS + "force.zone.values"
 

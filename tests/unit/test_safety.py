@@ -9,10 +9,10 @@ import pytest
 
 from shardlift.model import ClusterSettings, CopyState, EngineKind, NodeSeen, ShardCopy, VotingSeen
 from shardlift.planning.allocation.state import build_state
+from shardlift.planning.plan.votes import masters_at_once
 from shardlift.planning.roles import expected_masters
 from shardlift.planning.safety import Electorate, Shard, electorate, last_copies
-from shardlift.planning.votes import masters_at_once
-from tests.observations import NEW, index, member, rule_input, seen
+from tests.support.clusters.observations import NEW, index, member, rule_input, seen
 
 NAMES = ("node-a-1", "node-b-1", "node-c-1", "node-d-1", "node-e-1")
 DATA, MASTER, ONLY_VOTES = frozenset({"data"}), frozenset({"master", "data"}), frozenset({"master", "voting_only"})

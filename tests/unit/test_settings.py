@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.cli.session import Session
+from shardlift.cli.connection.session import Session
+from shardlift.config.settings import load_settings, warn_of_unknown
 from shardlift.errors import UsageError
-from shardlift.settings import load_settings, warn_of_unknown
 
 ROOT = Path(__file__).parents[2]
 
@@ -93,8 +93,8 @@ def test_one_warning_names_the_setting_that_a_misspelled_variable_means(
 ) -> None:
     file = tmp_path / "shardlift.env"
     file.write_text("JAVA_HOME=/opt/java\nSHARDLIFT_HOTS=0.0.0.0\nSHARDLIFT_LEASE_S=7\nSHARDLIFT_PROT=1\n")
-    monkeypatch.setattr("shardlift.settings.SYSTEM_SETTINGS", file)
-    monkeypatch.setattr("shardlift.settings.SYSTEM_HOME", tmp_path)
+    monkeypatch.setattr("shardlift.config.settings.SYSTEM_SETTINGS", file)
+    monkeypatch.setattr("shardlift.config.settings.SYSTEM_HOME", tmp_path)
     monkeypatch.setenv("SHARDLIFT_HOME", str(tmp_path))
     monkeypatch.setenv("SHARDLIFT_PROT", "8451")
     monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", "hidden-horse")

@@ -13,16 +13,16 @@ from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import NoEncryption, load_pem_private_key, pkcs12
 
+from shardlift.background.audit_export import _append
 from shardlift.errors import ShardliftError
-from shardlift.hosts.users import NodeUser
+from shardlift.hosts.local.users import NodeUser
 from shardlift.model.values.addresses import fingerprint
-from shardlift.pem import pem_of
-from shardlift.server.audit_export import _append
 from shardlift.store.encryption import Encryption
-from shardlift.tls import TlsFiles, check_files
-from tests import needs
-from tests.certificates import Authority
+from shardlift.system.pem import pem_of
+from shardlift.system.tls import TlsFiles, check_files
 from tests.remedies.reading import commands
+from tests.support import needs
+from tests.support.hosts.certificates import Authority
 
 
 @pytest.fixture

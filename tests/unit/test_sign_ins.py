@@ -12,16 +12,16 @@ from pathlib import Path
 import pytest
 from sqlalchemy import insert
 
+from shardlift.access.sessions import SHARE_S, Person, Role
+from shardlift.model.requests import Credentials
 from shardlift.server.web.live import SIGNED_OUT, Renderings
 from shardlift.server.web.render import Shown
 from shardlift.server.web.views.standing import State
-from shardlift.service.requests import Credentials
-from shardlift.service.sessions import SHARE_S, Person, Role
 from shardlift.store.keys import token_digest
 from shardlift.store.tables import session
 from shardlift.trials.time import run_virtual
-from tests.api_client import ApiClient, open_api
-from tests.page_client import Browser, entered, page_link, with_token
+from tests.support.api.api_client import ApiClient, open_api
+from tests.support.api.page_client import Browser, entered, page_link, with_token
 
 pytestmark = pytest.mark.databases
 

@@ -27,7 +27,7 @@ from shardlift.server.auth.signing import (
     parse_authorization,
     verify,
 )
-from tests.api_world import World
+from tests.support.api.api_world import World
 
 AK, SK = "AKTEST0123456789", "a-secret-key"
 NOW = datetime(2026, 1, 5, 2, 23, 39, tzinfo=UTC)

@@ -9,7 +9,7 @@ from shardlift.simulator.build import build_world
 from shardlift.simulator.engine import SimEngine
 from shardlift.simulator.parts import MIB, IndexSpec
 from shardlift.trials.time import VirtualClock
-from tests.worlds import make_cluster
+from tests.support.clusters.worlds import make_cluster
 
 VIRTUAL_TIME = True
 _ALLOCATION = "cluster.routing.allocation"

@@ -16,7 +16,7 @@ from shardlift.simulator.engine import SimEngine
 from shardlift.simulator.parts import MIB, Copy, IndexSpec
 from shardlift.simulator.world import World
 from shardlift.trials.time import VirtualClock, run_virtual
-from tests.worlds import make_cluster
+from tests.support.clusters.worlds import make_cluster
 
 _ALLOCATION = "cluster.routing.allocation"
 _SPECS = (

@@ -9,7 +9,7 @@ from shardlift.simulator.membership import clear_exclusions, exclude_from_voting
 from shardlift.simulator.parts import SimNode
 from shardlift.simulator.world import World
 from shardlift.trials.time import VirtualClock
-from tests.worlds import make_cluster
+from tests.support.clusters.worlds import make_cluster
 
 VIRTUAL_TIME = True
 

@@ -18,7 +18,7 @@ from shardlift.simulator.parts import MIB, IndexSpec, SimNode
 from shardlift.simulator.world import World
 from shardlift.trials.invariants import Invariants
 from shardlift.trials.time import VirtualClock
-from tests.worlds import make_cluster
+from tests.support.clusters.worlds import make_cluster
 
 VIRTUAL_TIME = True
 EXCLUDE = "cluster.routing.allocation.exclude._name"

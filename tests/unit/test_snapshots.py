@@ -10,15 +10,15 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from shardlift.clock import Clock
 from shardlift.errors import BusyError, EngineError, RefusedError
 from shardlift.model import Cluster, IndexBody, SnapshotSettings, SnapshotState
 from shardlift.model.backups import REPOSITORY
-from shardlift.service.requests import UpgradeRequest
-from shardlift.service.snapshots import Snapshots
+from shardlift.model.requests import UpgradeRequest
 from shardlift.simulator.engine import SimEngine
 from shardlift.store.snapshots import SnapshotStore
-from tests.worlds import NEW, Lab, open_lab
+from shardlift.system.clock import Clock
+from shardlift.work.snapshots import Snapshots
+from tests.support.clusters.worlds import NEW, Lab, open_lab
 
 VIRTUAL_TIME = True
 NIGHTLY = SnapshotSettings(enabled=True, automatic=True, prefix="nightly", period="02:00 GMT+08:00", keep_days=3)

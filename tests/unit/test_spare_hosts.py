@@ -14,14 +14,14 @@ from pathlib import Path
 import pytest
 
 from shardlift.errors import DriverError
-from shardlift.hosts.move_agent import PIECE_BYTES, Footprint, PathSeen, Piece, Place, SpareSeen
-from shardlift.hosts.remote import RemoteHosts
+from shardlift.hosts.agent.moves import PIECE_BYTES, Footprint, PathSeen, Piece, Place, SpareSeen
+from shardlift.hosts.ssh.driver import RemoteHosts
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import Access, ForcedZones, Installed, NewHost, Rehearsal
-from tests.certificates import NOW, Authority
-from tests.fake_agent import FakeAgent
-from tests.observations import CLUSTER
+from tests.support.clusters.observations import CLUSTER
+from tests.support.hosts.certificates import NOW, Authority
+from tests.support.hosts.fake_agent import FakeAgent
 
 NODES = tuple(
     replace(node, name=f"n{at}", address=f"10.0.0.{at}", zone="aab"[at - 1], image_id="opensearch:2.19.4")

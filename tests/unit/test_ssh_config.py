@@ -8,7 +8,7 @@ from pathlib import Path
 import asyncssh
 import pytest
 
-from shardlift.hosts.ssh_config import for_asyncssh
+from shardlift.hosts.ssh.ssh_config import for_asyncssh
 
 PLAIN = "Host node-*\n  User ops\n  Port 2222\n  ServerAliveInterval 60\n  ConnectTimeout 90\n"
 

@@ -13,9 +13,9 @@ from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 from sqlalchemy import create_engine, select
 
+from shardlift.config.settings import Settings
 from shardlift.errors import BusyError, NotFoundError, UsageError
 from shardlift.model import HookKind, SnapshotSettings, StepStatus, Strategy, TaskStatus, TrafficHook, Wait, WaitKind
-from shardlift.settings import Settings
 from shardlift.store import postgresql
 from shardlift.store.changes import Wanted, look
 from shardlift.store.codec import wait_to_text
@@ -29,9 +29,9 @@ from shardlift.store.snapshots import Note, SnapshotStore
 from shardlift.store.sqlite import open_database
 from shardlift.store.store import Store, begin_removal, require_idle, set_created
 from shardlift.store.tables import metadata, project
-from tests.postgresql import url_of
-from tests.samples import START, make_task
-from tests.worlds import NEW, Lab, make_cluster, open_lab
+from tests.support.clusters.samples import START, make_task
+from tests.support.clusters.worlds import NEW, Lab, make_cluster, open_lab
+from tests.support.databases.postgresql import url_of
 
 
 @pytest.mark.databases

@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 
 from shardlift.model import ClusterSettings, EngineKind, InstanceType, Severity, Strategy, TaskKind, Version
-from shardlift.planning.dry_run import plan_and_forecast
+from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.rule_input import RuleInput
-from tests.observations import member, rule_input
-from tests.worlds import make_cluster
+from tests.support.clusters.observations import member, rule_input
+from tests.support.clusters.worlds import make_cluster
 
 A, D = "zone-a", "zone-d"
 SPARE_NAME = "lab-1-spare-master"

@@ -14,11 +14,11 @@ import httpx
 import pytest
 from sqlalchemy import event, update
 
+from shardlift.model.requests import Credentials
 from shardlift.server.app import create_app
-from shardlift.service.requests import Credentials
 from shardlift.store.tables import task
-from tests.api_client import BASE, ApiClient, HandClock, clusters, open_api
-from tests.worlds import open_lab
+from tests.support.api.api_client import BASE, ApiClient, HandClock, clusters, open_api
+from tests.support.clusters.worlds import open_lab
 
 pytestmark = pytest.mark.databases
 

@@ -9,11 +9,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shardlift.errors import DriverError
-from shardlift.hosts.change import Change
-from shardlift.hosts.translate import Release, translate_settings
-from shardlift.hosts.yaml_settings import SettingsFile
+from shardlift.hosts.configuration.change import Change
+from shardlift.hosts.configuration.translate import Release, translate_settings
+from shardlift.hosts.configuration.yaml_settings import SettingsFile
 from shardlift.model import EngineKind, Version
-from tests.removed_settings import gone
+from tests.support.removed_settings import gone
 
 DEFAULTS = Path(__file__).parent.parent / "data" / "config"
 

@@ -8,7 +8,7 @@ from shardlift.errors import EngineError
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import EXCLUDE_ID, EXCLUDE_NAME, REBALANCE, RECOVERIES
 from shardlift.store.journal import Journal
-from tests.worlds import Crash, Lab
+from tests.support.clusters.worlds import Crash, Lab
 
 VIRTUAL_TIME = True
 

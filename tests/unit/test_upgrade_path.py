@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 
 from shardlift.images.catalogue import Catalogue
 from shardlift.model import EngineKind, Image, IndexSeen, Version
-from shardlift.planning.upgrade_path import find_upgrade_path, plan_hops
-from shardlift.planning.versions import hop_allowed, oldest_index
+from shardlift.planning.paths.upgrade_path import find_upgrade_path, plan_hops
+from shardlift.planning.paths.versions import hop_allowed, oldest_index
 from shardlift.simulator.build import sim_image
-from tests.observations import index
+from tests.support.clusters.observations import index
 
 ES, OS = EngineKind.ELASTICSEARCH, EngineKind.OPENSEARCH
 Release = tuple[EngineKind, Version]

@@ -11,8 +11,8 @@ from shardlift.errors import UsageError
 from shardlift.images.catalogue import Catalogue
 from shardlift.model import Cluster, EngineKind, Image, Severity
 from shardlift.planning.rules.lists import check_plan
-from shardlift.service.upgrade_types import require_type, targets
-from tests.observations import CLUSTER, NAMES, index, member, rule_input, rules_of
+from shardlift.service.tasks.upgrade_types import require_type, targets
+from tests.support.clusters.observations import CLUSTER, NAMES, index, member, rule_input, rules_of
 
 TYPES = ("same", "cross", "cross-engine")
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.home import home_named
+from shardlift.config.home import home_named
 from shardlift.model import EngineKind, InstanceType, Leftovers, OnBreach, Strategy
 from shardlift.model.values import Choice, listed
 from shardlift.model.values.paths import expanded

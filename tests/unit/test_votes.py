@@ -21,14 +21,14 @@ from shardlift.model import (
     Version,
     VotingSeen,
 )
-from shardlift.planning.batches import make_batches
-from shardlift.planning.planner import plan_upgrade
+from shardlift.planning.plan.batches import make_batches
+from shardlift.planning.plan.planner import plan_upgrade
+from shardlift.planning.plan.votes import masters_at_once
 from shardlift.planning.roles import expected_masters
 from shardlift.planning.rules.lists import check_batches, check_node, check_plan
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.planning.votes import masters_at_once
-from tests.observations import NEW, member, rule_input
-from tests.worlds import make_cluster
+from tests.support.clusters.observations import NEW, member, rule_input
+from tests.support.clusters.worlds import make_cluster
 
 ZONES = ("zone-a", "zone-b", "zone-c")
 PLAIN = frozenset({"data", "ingest", "cluster_manager"})

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.service.watching import SignedOutError, Watch
 from shardlift.store.changes import Wanted
-from tests.api_client import open_api
+from shardlift.watching.database_changes import SignedOutError, Watch
+from tests.support.api.api_client import open_api
 
 pytestmark = pytest.mark.databases
 

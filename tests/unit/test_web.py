@@ -13,16 +13,16 @@ from pathlib import Path
 import httpx
 import pytest
 
+from shardlift.access.sessions import SHARE_S, Person, Role
 from shardlift.errors import BusyError
 from shardlift.model import ALLOCATION_ENABLE, ClusterStatus
+from shardlift.model.requests import UpgradeRequest
 from shardlift.server.web import routes
-from shardlift.service.requests import UpgradeRequest
-from shardlift.service.sessions import SHARE_S, Person, Role
 from shardlift.store.sessions import SessionRow, SessionStore
-from tests.api_client import HandClock, open_api
-from tests.api_world import World, add_cluster
-from tests.observations import NEW
-from tests.samples import make_cluster
+from tests.support.api.api_client import HandClock, open_api
+from tests.support.api.api_world import World, add_cluster
+from tests.support.clusters.observations import NEW
+from tests.support.clusters.samples import make_cluster
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

@@ -8,7 +8,7 @@ import pytest
 
 from shardlift.model import AWARE_OF, AWARENESS, ClusterSettings
 from shardlift.planning.allocation.limits import zone_attribute
-from tests.observations import CLUSTER, member
+from tests.support.clusters.observations import CLUSTER, member
 
 OF_ENGINES = {"shard_indexing_pressure_enabled": "true", "xpack.installed": "true", "ml.machine_memory": "1"}
 FORCED_AZ = {AWARE_OF: "rack,az", AWARENESS + "force.az.values": "a"}

@@ -13,10 +13,10 @@ from hypothesis import strategies as st
 from shardlift.execution.cluster_settings import end_zones, hold_zones
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import AWARE_OF, ForcedZones, Plan, Severity
-from shardlift.planning.zone_changes import spread
-from shardlift.service.requests import MigrateRequest
+from shardlift.model.requests import MigrateRequest
+from shardlift.planning.plan.zone_changes import spread
 from shardlift.store.journal import Journal
-from tests.worlds import Crash, Lab, make_cluster
+from tests.support.clusters.worlds import Crash, Lab, make_cluster
 
 VIRTUAL_TIME = True
 FORCED_ZONES = "cluster.routing.allocation.awareness.force.zone.values"

@@ -22,8 +22,8 @@ import typer
 from typer.core import TyperGroup
 from typer.main import get_group
 
-from shardlift.cli.output import print_error, print_unexpected, say
-from shardlift.cli.session import Session
+from shardlift.cli.connection.session import Session
+from shardlift.cli.display.output import print_error, print_unexpected, say
 from shardlift.errors import ShardliftError, UsageError
 
 _INTERRUPTED = 130
@@ -75,7 +75,7 @@ def load(name: str) -> Any:
     """Import a command of `COMMANDS`, and return it with its options and sub-commands."""
     place, summary = COMMANDS[name]
     module, attribute = place.split(".")
-    found = getattr(import_module(f"shardlift.cli.{module}"), attribute)
+    found = getattr(import_module(f"shardlift.cli.commands.{module}"), attribute)
     parent = typer.Typer(pretty_exceptions_enable=False, add_completion=False)
     if isinstance(found, typer.Typer):
         parent.add_typer(found, name=name, help=summary)
@@ -149,7 +149,7 @@ def _run(arguments: Sequence[str], session: Session) -> int:
         sys.stdout = None  # nobody reads the output any more
         return 0
     except Exception as error:  # noqa: BLE001 - a person must never see a traceback
-        from shardlift.home import refused_by_machine  # noqa: PLC0415 - slow to import, and rarely needed
+        from shardlift.config.home import refused_by_machine  # noqa: PLC0415 - slow to import, and rarely needed
 
         refused = refused_by_machine(error)
         if refused is None:
@@ -178,7 +178,7 @@ def _write_down(error: BaseException, session: Session) -> Path:
 
     Neither follows a link: the first refuses one, and nobody can guess the name of the second.
     """
-    from shardlift.home import PRIVATE_FILE, as_owner  # noqa: PLC0415 - as above
+    from shardlift.config.home import PRIVATE_FILE, as_owner  # noqa: PLC0415 - as above
 
     text = f"{datetime.now(UTC).isoformat(timespec='seconds')}\n{''.join(traceback.format_exception(error))}\n"
     try:

@@ -13,9 +13,9 @@ from typing import Any, Self
 import httpx
 
 from shardlift.errors import ShardliftError
-from shardlift.readable import duration
+from shardlift.model.requests import Credentials
 from shardlift.server.auth.signing import sign
-from shardlift.service.requests import Credentials
+from shardlift.text.readable import duration
 
 _TIMEOUT_S = 120.0
 _POLL_S = 0.5  # the API has no other way to learn of progress

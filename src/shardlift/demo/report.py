@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from shardlift.demo.probe import Tally
 from shardlift.demo.stage import Probed
 from shardlift.model import Image, StepStatus, Strategy, SubStep, Task
-from shardlift.readable import duration
+from shardlift.text.readable import duration
 
 
 @dataclass(frozen=True, slots=True)

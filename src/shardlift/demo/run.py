@@ -16,13 +16,13 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from shardlift.access.sessions import Person, Role
 from shardlift.demo.css_client import CssClient
 from shardlift.demo.report import Report, failing_step
 from shardlift.demo.server import log_tail, serving
 from shardlift.demo.stage import DemoOptions, Say, Stage, staged, under_load
 from shardlift.model import Task
-from shardlift.service.sessions import Person, Role
-from shardlift.tls import client_context
+from shardlift.system.tls import client_context
 
 __all__ = ["DemoOptions", "ended_in_order", "run_demo", "upgraded"]
 

@@ -17,20 +17,20 @@ import platformdirs
 from rich.console import Console
 from rich.progress import Progress
 
+from shardlift.config.settings import Settings, load_settings
 from shardlift.demo.client import Call, ClusterClient
 from shardlift.demo.load import INDICES, create_indices, keep_apart, load, share
 from shardlift.demo.probe import Probe, Rates
 from shardlift.demo.verify import Verified, count, verify_probe
 from shardlift.errors import EngineError, ShardliftError
-from shardlift.hosts import jvm
+from shardlift.hosts.local import jvm
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import Cluster, Image, InstanceType, Strategy
-from shardlift.printed import command
+from shardlift.model.requests import CreateCluster, Credentials, NodeGroup
 from shardlift.server.backends import open_home_service
-from shardlift.service.requests import CreateCluster, Credentials, NodeGroup
 from shardlift.service.service import Service
-from shardlift.settings import Settings, load_settings
+from shardlift.text.printed import command
 
 T = TypeVar("T")
 Say = Callable[[str], None]

@@ -13,6 +13,7 @@ from pathlib import Path
 from fastapi import FastAPI
 from starlette.middleware import Middleware
 
+from shardlift.config.settings import Settings
 from shardlift.emulator import control, identity
 from shardlift.emulator.faults import create_app_with_faults
 from shardlift.emulator.images import own_images, patch_of
@@ -22,15 +23,14 @@ from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.images.catalogue import Catalogue
 from shardlift.model import Cluster, InstanceType, Simulation, SnapshotState, Strategy
+from shardlift.model.requests import CreateCluster, Credentials, NodeGroup
 from shardlift.server.backends import open_backend
 from shardlift.server.connections import Server, listen
 from shardlift.server.docs import NATIVE_ERRORS
 from shardlift.server.serve import Work
+from shardlift.service.home.profile import read_credentials
 from shardlift.service.opening import open_service
-from shardlift.service.profile import read_credentials
-from shardlift.service.requests import CreateCluster, Credentials, NodeGroup
 from shardlift.service.service import Service
-from shardlift.settings import Settings
 
 IMAGE = "opensearch:2.19.4"
 NAME = "emulated"

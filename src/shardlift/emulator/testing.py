@@ -23,13 +23,13 @@ from typing import Any
 
 import structlog
 
+from shardlift.config.settings import OLD_NAMES, Settings
 from shardlift.emulator.homes import temporary_home
 from shardlift.emulator.plugin import css_emulator
 from shardlift.emulator.server import IMAGE, NAME, Ready, Shape, emulating, strict_nodes
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.model import InstanceType, Simulation, Strategy
-from shardlift.service.requests import NodeGroup
-from shardlift.settings import OLD_NAMES, Settings
+from shardlift.model.requests import NodeGroup
 from shardlift.store.copying import Rows, put_back, rows_now
 from shardlift.store.database import Database
 
@@ -157,7 +157,7 @@ def emulator(
     """Run a server with a green simulated cluster in a thread, on a free port of 127.0.0.1.
 
     docs/emulator.md describes the options. By default, there are three nodes, and with `strict` two in each zone.
-    `settings`: fields of `shardlift.settings.Settings`, also by earlier names. Raises ShardliftError if the server does
+    `settings`: fields of the class `Settings`, also by earlier names. Raises ShardliftError if the server does
     not start or stop.
     """
     settings = {_present(name): value for name, value in settings.items()}

@@ -14,8 +14,8 @@ from shardlift.engine.calls import Call, CallError
 from shardlift.engine.transport import TooLargeError, Transport, redirects, remedy_for
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.model import Access
-from shardlift.pem import pem_of, present
-from shardlift.tls import default_context
+from shardlift.system.pem import pem_of, present
+from shardlift.system.tls import default_context
 
 _CONNECT_S = 10.0
 _REFUSED = {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN}

@@ -12,7 +12,7 @@ from shardlift.engine.copying import Copying
 from shardlift.engine.transport import Transport, error_reason
 from shardlift.errors import EngineError
 from shardlift.model import WRITE_BLOCK, EngineKind, IndexBody, ReindexTask, Version
-from shardlift.printed import request
+from shardlift.text.printed import request
 
 _STATUS_REFUSED = 400
 _FIRST_BLOCK = Version(7, 9, 0)  # `_block/write`, which waits for writes; OpenSearch has always had it

@@ -18,14 +18,14 @@ from http import HTTPStatus
 from typing import Any, TypeVar
 from urllib.parse import quote
 
-from shardlift.cache import Cache
 from shardlift.engine import parse
 from shardlift.engine.calls import Call
 from shardlift.engine.transport import Json, Transport, error_reason
 from shardlift.errors import EngineError
 from shardlift.model import Observation, RepositorySeen, SnapshotSeen, SnapshotState
 from shardlift.model.backups import Mount, Restore, mounts, with_backups
-from shardlift.printed import request
+from shardlift.system.cache import Cache
+from shardlift.text.printed import request
 
 T = TypeVar("T")
 

@@ -31,7 +31,7 @@ from shardlift.engine.calls import ALIVE, Call, CallError
 from shardlift.engine.handshake import served_until
 from shardlift.engine.identity import Identity
 from shardlift.errors import EngineError, may_pass
-from shardlift.printed import printable
+from shardlift.text.printed import printable
 
 Json = Any
 """Decoded JSON. `engine.parse` checks it and turns it into model values."""

@@ -8,14 +8,14 @@ from abc import ABC, abstractmethod
 from dataclasses import replace
 from typing import Protocol
 
-from shardlift.clock import Clock
+from shardlift.config.settings import Settings
 from shardlift.engine.protocol import Engine
 from shardlift.hosts.protocol import Hosts, Owner
 from shardlift.load_balancers.opening import open_load_balancer
 from shardlift.load_balancers.protocol import LoadBalancer
 from shardlift.model import Cluster, Image, NewHost, Simulation, TrafficHook
 from shardlift.model.values.releases import release
-from shardlift.settings import Settings
+from shardlift.system.clock import Clock
 
 
 class Images(Protocol):

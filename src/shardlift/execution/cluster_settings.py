@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Iterable
 
-from shardlift.clock import Clock
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import AWARE_OF, BALANCE, REBALANCE, RECOVERIES, FinalBalancing, ForcedZones, Node, Plan
+from shardlift.planning.advice.runbook import recoveries_at_once
 from shardlift.planning.allocation.limits import words
-from shardlift.planning.final_balancing import worth_waiting
-from shardlift.planning.lease_wait import copy_rate
+from shardlift.planning.estimates.final_balancing import worth_waiting
+from shardlift.planning.estimates.lease_wait import copy_rate
 from shardlift.planning.roles import holds_data
 from shardlift.planning.rules.replica_balance import balanced
 from shardlift.planning.rules.zones import not_apart
-from shardlift.planning.runbook import recoveries_at_once
-from shardlift.readable import duration, some
+from shardlift.system.clock import Clock
+from shardlift.text.readable import duration, some
 
 _LONG_POLL_S = 10.0
 _STABLE_TIMES = 2

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 
-from shardlift.clock import Clock
+from shardlift.config.settings import Settings
 from shardlift.engine.protocol import Engine
 from shardlift.errors import ShardliftError
 from shardlift.execution.load_balancer import ClusterLoadBalancer
@@ -25,8 +25,8 @@ from shardlift.model import (
     Wait,
 )
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.settings import Settings
 from shardlift.store.journal import Control, Journal
+from shardlift.system.clock import Clock
 
 _PAUSE_FIRST_S = 0.1
 _PAUSE_LAST_S = 2.0

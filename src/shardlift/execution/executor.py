@@ -31,9 +31,10 @@ from shardlift.execution.context import (
 from shardlift.execution.gates import NextNode
 from shardlift.execution.host_work.by_program import program_in
 from shardlift.execution.last_step import LastStep, is_last, rows_of
-from shardlift.execution.new_hosts import prepare_new_hosts, write_forced_zones, yet_to_move
-from shardlift.execution.resume_state import ResumeState
-from shardlift.execution.spare_nodes import end_spares, spares_left
+from shardlift.execution.nodes.new_hosts import prepare_new_hosts, write_forced_zones, yet_to_move
+from shardlift.execution.nodes.resume_state import ResumeState
+from shardlift.execution.nodes.spare_nodes import end_spares, spares_left
+from shardlift.execution.nodes.way_back import go_back
 from shardlift.execution.steps.allocation_hold import allocation_hold
 from shardlift.execution.steps.cluster_rejoin import cluster_rejoin
 from shardlift.execution.steps.configuration_backup import configuration_backup
@@ -48,7 +49,6 @@ from shardlift.execution.steps.safety_check import safety_check
 from shardlift.execution.steps.task_status_update import task_status_update
 from shardlift.execution.steps.traffic_removal import traffic_removal
 from shardlift.execution.undo_log import UndoLog
-from shardlift.execution.way_back import go_back
 from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.model import (
     ALLOCATION_ENABLE,
@@ -182,7 +182,7 @@ class Executor:
             for batch in self._task.plan.batches:
                 await self._wait_for_gates(batch)
                 if not prepared:
-                    await self._go_on()
+                    await self._begin_work()
                     prepared = True
                 await self._upgrade(batch)
             return await self._succeed()
@@ -193,12 +193,12 @@ class Executor:
         except SuspendedError as suspended:
             return await self._suspend(suspended)
 
-    async def _go_on(self) -> None:
-        """Begin to change things. If the cluster or a host was silent, the task says so until they answer."""
+    async def _begin_work(self) -> None:
+        """Mark the task as active, and prepare it. After a silence, it keeps that wait until all answer again."""
         journal, waits = self._context.journal, self._task.between_nodes
         silent = not self._task.at_rest and waits is not None and waits.kind is WaitKind.OTHER
         if not silent:
-            await journal.go_on(self._task.id)
+            await journal.mark_active(self._task.id)
         await self._before_steps(self._prepare)
         if silent:
             await journal.waiting(self._task.id, None)
@@ -212,7 +212,7 @@ class Executor:
         try:
             await NextNode(self._task, context.journal, context.engine, context.clock, interval_s).allowed(node.name)
         except StepFailedError as error:
-            if await self._is_to_continue(error):
+            if await self._is_unreachable(error):
                 raise
             # The first sub-step of the node fails. So a retry begins there, and checks the gates again.
             await self._fail_before(node.name, SubStep.DATA_MIGRATION, error)
@@ -237,7 +237,7 @@ class Executor:
         """Prepare all new hosts. If one cannot take its node, the first sub-step of that very node fails."""
         errors = await prepare_new_hosts(self._context, self._undo_log, self._task, plans)
         for error in errors.values():
-            if await self._is_to_continue(error):
+            if await self._is_unreachable(error):
                 raise error
         for name, error in errors.items():
             with suppress(_Stop):
@@ -257,7 +257,7 @@ class Executor:
         try:
             return await work()
         except (EngineError, DriverError) as error:
-            if await self._is_to_continue(error):
+            if await self._is_unreachable(error):
                 raise
             row = next(row for row in self._rows.values() if row.status is not StepStatus.SUCCESS)
             await self._fail_before(row.node, SubStep(row.order), error)
@@ -348,7 +348,7 @@ class Executor:
         except (FencedError, StoreError, AbortedError, SuspendedError):
             raise
         except ShardliftError as error:
-            if await self._is_to_continue(error):
+            if await self._is_unreachable(error):
                 raise
             await self._journal_failure(plan.name, step, error, await self._log_of(ctx, step))
             raise _Stop(plan.name, step, error.message) from None
@@ -364,8 +364,8 @@ class Executor:
         await self._journal_success(plan.name, step, outcome)
         self._observer(Event("journaled", plan.name, step))
 
-    async def _is_to_continue(self, error: ShardliftError) -> bool:
-        """Whether the error is only silence: the host reboots, or this process has lost its way to it."""
+    async def _is_unreachable(self, error: ShardliftError) -> bool:
+        """Whether to try later instead of failing: a host reboots, or this process cannot reach it or the cluster."""
         if isinstance(error, StepFailedError):  # some sub-steps wait for a silent cluster, and then fail
             try:
                 await self._context.engine.nodes()
@@ -525,7 +525,7 @@ class Executor:
         await journal.rest(task_id, suspended.waits, pause=suspended.pause)
         windows = (await journal.control(task_id)).policy.windows
         if suspended.waits.kind is WaitKind.WINDOW and open_at(windows, self._context.clock.now()):
-            await journal.go_on(task_id)  # someone has changed them meanwhile
+            await journal.mark_active(task_id)  # someone has changed them meanwhile
         return TaskStatus.RUNNING
 
     async def _end(self, status: TaskStatus, *account: str) -> TaskStatus:

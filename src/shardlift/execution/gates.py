@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from shardlift.clock import Clock
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
 from shardlift.execution.context import READING_REST, AbortedError, StepFailedError, SuspendedError
@@ -26,6 +25,7 @@ from shardlift.model import (
 )
 from shardlift.planning.gates import gate_findings, gates_unknown
 from shardlift.store.journal import Journal
+from shardlift.system.clock import Clock
 
 _PAUSE_LAST_S = 60.0
 

@@ -11,13 +11,13 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from shardlift.clock import Clock
 from shardlift.engine.protocol import Engine
 from shardlift.errors import HookError
 from shardlift.load_balancers.protocol import LoadBalancer
 from shardlift.model import Cluster, Node, TrafficHook
 from shardlift.store.hooks import TRAFFIC
 from shardlift.store.journal import Journal, SettingChange
+from shardlift.system.clock import Clock
 
 T = TypeVar("T")
 

@@ -12,7 +12,7 @@ from typing import Protocol, TypeVar, cast
 from shardlift.errors import DriverError
 from shardlift.hosts.at_once import on_each
 from shardlift.model import Finding, ForcedZones, HostReport, Image, NewHost, Node, NodeSeen, PluginSeen
-from shardlift.program import Ended
+from shardlift.system.program import Ended
 
 
 class HostUnreachableError(DriverError):

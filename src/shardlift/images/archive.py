@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import IO, cast
 
+from shardlift.config.home import open_folder
 from shardlift.errors import DriverError, UsageError
-from shardlift.home import open_folder
 from shardlift.model import EngineKind, Version
 
 _CORE_JAR = re.compile(r"(?:^|/)lib/(opensearch|elasticsearch)-core-(\d+\.\d+\.\d{1,9})[^/]*\.jar$")

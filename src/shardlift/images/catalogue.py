@@ -14,12 +14,12 @@ from pathlib import Path
 import structlog
 from filelock import Timeout
 
+from shardlift.config.home import file_lock, is_path_part, open_folder, write_file
+from shardlift.config.reading import text_of, toml_of
 from shardlift.errors import BusyError, DriverError, NotFoundError, ShardliftError, UsageError
-from shardlift.home import file_lock, is_path_part, open_folder, write_file
 from shardlift.images.description import as_table, described, from_archive, image_of
 from shardlift.model import Image
 from shardlift.model.values.releases import similar
-from shardlift.reading import text_of, toml_of
 
 _LOCK_TIMEOUT_S = 30
 _ADDED, _ADDED_PRIORITY = "added.toml", 1000

@@ -8,11 +8,11 @@ import uuid
 from collections.abc import Mapping
 from pathlib import Path
 
+from shardlift.config.home import path_part
+from shardlift.config.reading import content_of, toml_of
 from shardlift.errors import UsageError
-from shardlift.home import path_part
 from shardlift.images.archive import digest, read_release
 from shardlift.model import EngineKind, Image, Version
-from shardlift.reading import content_of, toml_of
 from shardlift.releases.java import java_range
 
 _NAMESPACE = uuid.UUID("6f0d6a3e-3a0f-5d6b-9a55-6a0c4f0f7c11")

@@ -14,10 +14,10 @@ from pathlib import Path
 
 import httpx
 
+from shardlift.config.settings import load_settings
 from shardlift.errors import DriverError
 from shardlift.model import Image
-from shardlift.settings import load_settings
-from shardlift.tls import client_context
+from shardlift.system.tls import client_context
 
 Progress = Callable[[int, int], None]
 """A function that gets the bytes downloaded so far, and all bytes (0 if unknown)."""

@@ -10,8 +10,8 @@ import zipfile
 from dataclasses import dataclass
 from pathlib import Path
 
+from shardlift.config.home import PRIVATE, open_folder, path_part
 from shardlift.errors import UsageError
-from shardlift.home import PRIVATE, open_folder, path_part
 from shardlift.images.archive import read_plugin, unpack
 
 _PACKAGE = re.compile(r"(opensearch|elasticsearch)[-_](\d+\.\d+\.\d+)(?:[-_. ].*)?\.(deb|rpm)", re.ASCII)

@@ -15,13 +15,13 @@ from pathlib import Path
 
 from filelock import Timeout
 
+from shardlift.config.home import PRIVATE, file_lock, open_folder, path_part
 from shardlift.errors import BusyError, DriverError
-from shardlift.home import PRIVATE, file_lock, open_folder, path_part
 from shardlift.images.archive import digest, unpack, unpacked_bytes
 from shardlift.images.download import Progress, cached, fetch, link_or_copy
 from shardlift.images.extras import Extras
 from shardlift.model import EngineKind, Image, Version
-from shardlift.printed import command
+from shardlift.text.printed import command
 
 MARKER = ".shardlift-image"
 _LOCK_TIMEOUT_S = 3600

@@ -10,7 +10,7 @@ from contextlib import suppress
 from shardlift.errors import HookError
 from shardlift.load_balancers.protocol import OrderedOnly
 from shardlift.model import Node, TrafficAction, filled, values_of
-from shardlift.program import USUAL_UMASK, said, visible_environment
+from shardlift.system.program import USUAL_UMASK, said, visible_environment
 
 _KEPT_BYTES = 2000
 _CHUNK_BYTES = 16_384

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from shardlift.config.settings import Settings
 from shardlift.load_balancers.command import CommandHook
 from shardlift.load_balancers.haproxy import Haproxy
 from shardlift.load_balancers.protocol import LoadBalancer
 from shardlift.model import HookKind, TrafficHook
-from shardlift.settings import Settings
 
 
 def open_load_balancer(hook: TrafficHook, settings: Settings) -> LoadBalancer:
@@ -16,6 +16,6 @@ def open_load_balancer(hook: TrafficHook, settings: Settings) -> LoadBalancer:
     if hook.kind is HookKind.COMMAND:
         return CommandHook(hook.argv, hook.timeout_s)
     from shardlift.load_balancers.http import HttpHook  # noqa: PLC0415 - slow to import, and few clusters need it
-    from shardlift.tls import client_context  # noqa: PLC0415 - the same
+    from shardlift.system.tls import client_context  # noqa: PLC0415 - the same
 
     return HttpHook(hook, client_context(settings))

@@ -16,7 +16,7 @@ from shardlift.model.image import Image
 from shardlift.model.plan import Plan
 from shardlift.model.policy import Policy
 from shardlift.model.wait import Wait, WaitKind, paused
-from shardlift.readable import some
+from shardlift.text.readable import some
 
 
 class TaskKind(StrEnum):

@@ -8,7 +8,7 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any, Self
 
-from shardlift.printed import command
+from shardlift.text.printed import command
 
 
 class WaitKind(StrEnum):

@@ -14,8 +14,6 @@ from starlette.routing import BaseRoute
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from shardlift import __version__
-from shardlift.cache import Cache
-from shardlift.clock import Clock
 from shardlift.errors import NotPermittedError, ShardliftError
 from shardlift.server import metrics, native
 from shardlift.server.audit import CODE
@@ -33,6 +31,8 @@ from shardlift.server.web import errors as page_errors
 from shardlift.server.web import routes as page_routes
 from shardlift.server.web.live import Renderings
 from shardlift.server.web.visitors import PageError
+from shardlift.system.cache import Cache
+from shardlift.system.clock import Clock
 
 if TYPE_CHECKING:
     from shardlift.service.service import Service

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, cast
 import structlog
 from starlette.types import Scope
 
+from shardlift.access.audit import ACCEPTED, FAILED, REFUSED, SIGN_IN, Act
 from shardlift.errors import ShardliftError
 from shardlift.server.auth.limits import THROTTLED
-from shardlift.service.audit import ACCEPTED, FAILED, REFUSED, SIGN_IN, Act
 
 if TYPE_CHECKING:
     from shardlift.service.service import Service

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from contextlib import AbstractAsyncContextManager
 
-from shardlift.clock import Clock
+from shardlift.config.home import home_id
+from shardlift.config.settings import Settings
 from shardlift.engine.protocol import Engine
 from shardlift.errors import DriverError
 from shardlift.execution.backend import Backend
-from shardlift.home import home_id
 from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.protocol import Hosts, Owner
 from shardlift.images.catalogue import Catalogue
 from shardlift.model import Cluster, Image, NewHost, Simulation
 from shardlift.service.opening import open_service
 from shardlift.service.service import Service
-from shardlift.settings import Settings
 from shardlift.simulator.clusters import SimulatedClusters
 from shardlift.simulator.clusters_backend import ClustersBackend
+from shardlift.system.clock import Clock
 
 
 class Backends(Backend):

@@ -14,7 +14,6 @@ from fastapi.responses import Response
 from fastapi.routing import APIRoute
 from starlette.exceptions import HTTPException
 
-from shardlift.clock import Clock, SystemClock
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.server.audit import CODE
 from shardlift.server.auth.limits import make_limits
@@ -33,6 +32,7 @@ from shardlift.server.errors import (
 )
 from shardlift.server.middleware import RequestGuard
 from shardlift.server.waiting import Waiting
+from shardlift.system.clock import Clock, SystemClock
 
 if TYPE_CHECKING:
     from shardlift.service.service import Service

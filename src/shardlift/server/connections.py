@@ -25,11 +25,11 @@ from typing import Any
 import structlog
 import uvicorn
 
+from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
 from shardlift.server.http_server import LimitedHttp
 from shardlift.server.names import site_of
-from shardlift.settings import Settings
-from shardlift.tls import TlsFiles, server_context
+from shardlift.system.tls import TlsFiles, server_context
 
 _DESCRIPTORS_MAX = 65_536  # some programs that we start close every descriptor up to the limit, one by one
 _RESERVED_MIN = 56  # descriptors for files, the database and one cluster's client

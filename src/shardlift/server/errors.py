@@ -13,6 +13,7 @@ from http import HTTPStatus
 
 from fastapi.responses import JSONResponse
 
+from shardlift.access.agencies import AgencyDeniedError, AgencyNameError
 from shardlift.errors import (
     BusyError,
     DriverError,
@@ -26,8 +27,7 @@ from shardlift.errors import (
     UsageError,
 )
 from shardlift.model import Finding, Severity
-from shardlift.service.agencies import AgencyDeniedError, AgencyNameError
-from shardlift.service.upgrade_types import UnreachedError
+from shardlift.service.tasks.upgrade_types import UnreachedError
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from starlette.responses import Response
 
 from shardlift import __version__
 from shardlift.model import StepStatus, Task, TaskStatus, WaitKind, open_at
-from shardlift.planning.eta import eta
+from shardlift.planning.estimates.eta import eta
 from shardlift.server.auth.callers import Caller, Rights, authenticate
 from shardlift.service.service import Service
 from shardlift.store.journal import held_settings

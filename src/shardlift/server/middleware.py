@@ -7,9 +7,9 @@ import secrets
 import structlog
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from shardlift.access.audit import Act, acting
 from shardlift.server.audit import write_record
 from shardlift.server.errors import SERVER_ERROR, ApiError
-from shardlift.service.audit import Act, acting
 
 # Pages load scripts, styles and images only as files of this server. No page shows ours in a frame.
 _PAGE_POLICY = (

@@ -6,21 +6,21 @@ from collections.abc import Mapping
 from dataclasses import replace
 from urllib.parse import urlsplit
 
+from shardlift.config.settings import Settings
 from shardlift.engine.rest import RestEngine, open_adopted, open_engine
 from shardlift.errors import DriverError
 from shardlift.execution.backend import Backend
 from shardlift.hosts.kinds import kind_of
-from shardlift.hosts.local import LocalDriver
+from shardlift.hosts.local.driver import LocalDriver
 from shardlift.hosts.protocol import Hosts
-from shardlift.hosts.reached import ReachedHosts
-from shardlift.hosts.remote import RemoteHosts
-from shardlift.hosts.unreached import UnreachedHosts
+from shardlift.hosts.rest_only import UnreachedHosts
+from shardlift.hosts.ssh.agents import ReachedHosts
+from shardlift.hosts.ssh.driver import RemoteHosts
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import Cluster, Image, NewHost
 from shardlift.model.values.releases import release
 from shardlift.releases.plain import host_release
-from shardlift.settings import Settings
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import access_of, seal_access
 

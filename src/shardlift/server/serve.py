@@ -16,18 +16,20 @@ from pathlib import Path
 import structlog
 from fastapi import FastAPI
 
-from shardlift import __version__, tls
+import shardlift.server.real_backend  # noqa: F401  (slow to import, and nobody renews leases meanwhile)
+from shardlift import __version__
+from shardlift.background.loops import working
+from shardlift.config.home import no_server, prepare_home, write_file
+from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
 from shardlift.execution.executor import Event
-from shardlift.home import no_server, prepare_home, write_file
 from shardlift.server import connections, http_server
 from shardlift.server.app import create_app
 from shardlift.server.backends import open_home_service
-from shardlift.server.working import working
-from shardlift.service.profile import first_project, follow_server
+from shardlift.service.home.profile import first_project, follow_server
 from shardlift.service.service import Service
-from shardlift.settings import Settings
-from shardlift.start_mark import start_mark
+from shardlift.system import tls
+from shardlift.system.start_mark import start_mark
 
 _log = structlog.get_logger(__name__)
 

@@ -8,15 +8,15 @@ import socket
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 
-from shardlift.clock import Clock, SystemClock
+from shardlift.config.home import lost_database, prepare_home, traces
+from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
 from shardlift.execution.backend import Backend
-from shardlift.home import lost_database, prepare_home, traces
 from shardlift.service.service import Service
-from shardlift.settings import Settings
 from shardlift.store.database import Database
 from shardlift.store.sqlite import open_database
 from shardlift.store.sqlite_schema import is_empty
+from shardlift.system.clock import Clock, SystemClock
 
 
 @asynccontextmanager

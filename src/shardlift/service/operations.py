@@ -17,9 +17,9 @@ from enum import StrEnum
 
 import structlog
 
-from shardlift.clock import Clock
+from shardlift.access.audit import FAILED, Act, Audit, acting, current_act
 from shardlift.errors import BusyError, NotFoundError, ShardliftError
-from shardlift.service.audit import FAILED, Act, Audit, acting, current_act
+from shardlift.system.clock import Clock
 
 _RUNNING_MAX = 20
 _KEPT_MAX = 200

@@ -10,7 +10,12 @@ from dataclasses import replace
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from shardlift.clock import Clock
+from shardlift.access.agencies import ACTION_OF, Agencies
+from shardlift.access.audit import Audit, note
+from shardlift.access.keys import Keys
+from shardlift.access.sessions import Sessions
+from shardlift.config.home import home_id
+from shardlift.config.settings import Settings
 from shardlift.errors import (
     BusyError,
     DriverError,
@@ -21,7 +26,6 @@ from shardlift.errors import (
     UsageError,
 )
 from shardlift.execution.backend import Backend
-from shardlift.home import home_id
 from shardlift.hosts.activity import Activities
 from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.protocol import Hosts, Owner
@@ -40,28 +44,7 @@ from shardlift.model import (
     TaskStatus,
     TrafficHook,
 )
-from shardlift.planning.batches import why_alone
-from shardlift.planning.runbook import Action, runbook
-from shardlift.printed import command
-from shardlift.service.adoption import Adopted, Adoption
-from shardlift.service.agencies import ACTION_OF, Agencies
-from shardlift.service.aside import aside
-from shardlift.service.audit import Audit, note
-from shardlift.service.checking import check_intent, look, require_checkable
-from shardlift.service.clusters import ClusterMaker, validate
-from shardlift.service.control import TaskControl
-from shardlift.service.following import Follower
-from shardlift.service.hooks import Hooks, HookSet
-from shardlift.service.images import ImageFiles
-from shardlift.service.keys import Keys
-from shardlift.service.monitor import Monitor
-from shardlift.service.node_work import NodeWork
-from shardlift.service.operations import Operation, Operations, Progress
-from shardlift.service.presence import Presences
-from shardlift.service.reindexing import IndexRebuilder
-from shardlift.service.repairs import Repairs
-from shardlift.service.requests import (
-    CheckReport,
+from shardlift.model.requests import (
     CreateCluster,
     Credentials,
     Intent,
@@ -72,12 +55,20 @@ from shardlift.service.requests import (
     Project,
     UpgradeRequest,
 )
-from shardlift.service.sessions import Sessions
-from shardlift.service.snapshots import Snapshots
-from shardlift.service.spare_hosts import SpareHosts
-from shardlift.service.upgrade_paths import Keep, UpgradePaths, upgrade_intent
-from shardlift.service.upgrade_types import require_hands, require_type, targets
-from shardlift.settings import Settings
+from shardlift.planning.advice.runbook import Action, runbook
+from shardlift.planning.plan.batches import why_alone
+from shardlift.service.clusters.adoption import Adopted, Adoption
+from shardlift.service.clusters.creation import ClusterMaker, validate
+from shardlift.service.clusters.hooks import Hooks, HookSet
+from shardlift.service.clusters.repairs import Repairs
+from shardlift.service.clusters.spare_hosts import SpareHosts
+from shardlift.service.home.images import ImageFiles
+from shardlift.service.operations import Operation, Operations, Progress
+from shardlift.service.tasks.control import TaskControl
+from shardlift.service.tasks.node_work import NodeWork
+from shardlift.service.tasks.reindexing import IndexRebuilder
+from shardlift.service.tasks.upgrade_paths import Keep, UpgradePaths, upgrade_intent
+from shardlift.service.tasks.upgrade_types import require_hands, require_type, targets
 from shardlift.store.audit import AuditStore
 from shardlift.store.database import Database
 from shardlift.store.encryption import Encryption
@@ -87,9 +78,18 @@ from shardlift.store.leases import Lease, Leases, going_on
 from shardlift.store.sessions import SessionStore
 from shardlift.store.snapshots import SnapshotStore
 from shardlift.store.store import Store, require_free, require_idle
+from shardlift.system.clock import Clock
+from shardlift.text.printed import command
+from shardlift.watching.following import Follower
+from shardlift.watching.monitor import Monitor
+from shardlift.watching.presence import Presences
+from shardlift.work.checking.check import check_intent, check_rules, require_checkable
+from shardlift.work.checking.reports import CheckReport
+from shardlift.work.checking.threads import in_thread_if_large
+from shardlift.work.snapshots import Snapshots
 
 if TYPE_CHECKING:
-    from shardlift.execution.runner import Runner
+    from shardlift.work.runner import Runner
 
 _WAIT_MAX_S = 60.0
 _WISHES = {
@@ -149,7 +149,7 @@ class Service:
 
     def runner(self, **more: Any) -> Runner:
         """Return what runs the tasks of this service. `more`: options of `Runner`."""
-        from shardlift.execution.runner import Runner  # noqa: PLC0415 - slow to import, and most commands run no task
+        from shardlift.work.runner import Runner  # noqa: PLC0415 - slow to import, and most commands run no task
 
         return Runner(self.store, self.leases, backend=self.backend, settings=self.settings, clock=self.clock, **more)
 
@@ -207,7 +207,7 @@ class Service:
 
         async def create(report: Progress) -> None:
             if kind_of(request.driver).real:
-                from shardlift.hosts import jvm  # noqa: PLC0415 - slow to import, and rarely needed
+                from shardlift.hosts.local import jvm  # noqa: PLC0415 - slow to import, and rarely needed
 
                 await asyncio.to_thread(jvm.require, image, self.settings)
                 await self.image_files.pull(image, report)
@@ -337,7 +337,9 @@ class Service:
         """Return the upgrade as requests and commands for a person. Changes nothing, and raises as `upgrade`."""
         cluster = await self.adoption.refreshed(await self.cluster(request.cluster_id), keep=False)
         image = self.backend.target(cluster, request.image)
-        report, rule_input = await look(self.backend, self.clock, cluster, image, upgrade_intent(cluster, request))
+        report, rule_input = await check_rules(
+            self.backend, self.clock, cluster, image, upgrade_intent(cluster, request)
+        )
         plan = _required_plan(cluster, image, report, TaskKind.UPGRADING)
         if any(node.spare for node in plan.nodes):
             raise UsageError(
@@ -346,7 +348,7 @@ class Service:
                 value=str(plan.strategy),
                 remedy="choose the strategy in_place or drain",
             )
-        return await aside(rule_input.seen, runbook, rule_input, plan)
+        return await in_thread_if_large(rule_input.seen, runbook, rule_input, plan)
 
     async def upgrade(self, request: UpgradeRequest, project_id: str | None = None) -> Task:
         """Check the upgrade, then store it as a RUNNING task. Of two requests at once, one gets BusyError."""
@@ -413,7 +415,7 @@ class Service:
 
     async def _checked(self, cluster: Cluster, image: Image, intent: Intent) -> Task:
         """Return the new task. Raises RefusedError if a rule forbids it."""
-        report, rule_input = await look(self.backend, self.clock, cluster, image, intent)
+        report, rule_input = await check_rules(self.backend, self.clock, cluster, image, intent)
         plan = _required_plan(cluster, image, report, intent.kind)
         if intent.needs_batches and len(plan.batches) == len(plan.nodes) > 1:
             raise UsageError(

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from shardlift.config.settings import Settings
 from shardlift.engine.protocol import Engine
 from shardlift.errors import NotFoundError
 from shardlift.execution.backend import Backend
 from shardlift.hosts.protocol import Owner
 from shardlift.load_balancers.protocol import LoadBalancer
 from shardlift.model import Cluster, Image, TrafficHook
-from shardlift.settings import Settings
 from shardlift.simulator.driver import SimDriver
 from shardlift.simulator.engine import SimEngine
 from shardlift.simulator.interceptors import Interceptor, NoInterceptor

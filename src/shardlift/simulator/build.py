@@ -5,12 +5,12 @@ from __future__ import annotations
 import itertools
 from collections.abc import Sequence
 
-from shardlift.clock import Clock
 from shardlift.model import Cluster, CopyState, EngineKind, Image, Node, Version
 from shardlift.simulator import membership
 from shardlift.simulator.deciders import verdicts
 from shardlift.simulator.parts import Copy, IndexSpec, SimIndex, SimNode
 from shardlift.simulator.world import World
+from shardlift.system.clock import Clock
 
 _DEFAULT_ROLES = {
     EngineKind.OPENSEARCH: ("cluster_manager", "data", "ingest"),

@@ -14,8 +14,8 @@ from typing import Any
 from filelock import Timeout
 from pydantic import TypeAdapter
 
+from shardlift.config.home import PRIVATE_FILE, file_lock, path_part
 from shardlift.errors import BusyError, DriverError, UsageError
-from shardlift.home import PRIVATE_FILE, file_lock, path_part
 from shardlift.model import SPEED_MAX, Cluster, CopyState, Fault, Simulation
 from shardlift.simulator import saved
 from shardlift.simulator.build import build_world

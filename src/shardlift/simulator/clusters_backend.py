@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from shardlift.clock import Clock
 from shardlift.engine.protocol import Engine
 from shardlift.errors import DriverError
 from shardlift.execution.backend import Backend, Images
@@ -15,6 +14,7 @@ from shardlift.simulator.engine import SimEngine
 from shardlift.simulator.interceptors import NoInterceptor
 from shardlift.simulator.parts import again
 from shardlift.simulator.world import World
+from shardlift.system.clock import Clock
 
 _HTTP_PORT, _TRANSPORT_PORT = 9200, 9300
 

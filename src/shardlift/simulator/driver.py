@@ -10,11 +10,11 @@ from contextlib import asynccontextmanager
 from shardlift.errors import DriverError
 from shardlift.hosts.protocol import Backup, Machines, Owner, ProcessSeen, Restored, Stopped
 from shardlift.model import Image, NewHost, Node, PluginSeen
-from shardlift.program import Ended
 from shardlift.simulator.build import extra_node
 from shardlift.simulator.interceptors import Interceptor, NoInterceptor
 from shardlift.simulator.parts import SimNode, again
 from shardlift.simulator.world import World
+from shardlift.system.program import Ended
 
 _STOP_S = 0.3
 _SCRIPT_S, _REBOOT_S = 5.0, 40.0

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 from shardlift.errors import BusyError, DriverError, NotFoundError, UsageError
 from shardlift.model import Fault, FaultKind
-from shardlift.printed import command
 from shardlift.simulator.clusters import SimulatedCluster
+from shardlift.text.printed import command
 
 FAULTS_MAX = 100
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Collection
 
-from shardlift.clock import Clock
 from shardlift.model import OWN_ZONE_ATTRIBUTE, CopyState, SnapshotSeen
 from shardlift.simulator.parts import Copy, Data, Due, Flow, Group, Move, Reindex, Shard, SimIndex, SimNode
 from shardlift.simulator.routing import Routing, Tally
 from shardlift.simulator.settings import InForce
+from shardlift.system.clock import Clock
 
 Event = Callable[[], str]
 

@@ -12,12 +12,12 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Protocol
 
-from shardlift.clock import Clock
 from shardlift.errors import EngineError
 from shardlift.model import CopyState
 from shardlift.simulator import membership, movement, reindexing, snapshots
 from shardlift.simulator.parts import Copy, Due, IndexSpec, Shard, SimIndex, SimNode
 from shardlift.simulator.state import ClusterState
+from shardlift.system.clock import Clock
 
 _BAD_REQUEST = 400
 _KNOWN = ("cluster.routing.", "cluster.max_shards_per_node", "indices.recovery.", "search.", "action.")

@@ -24,11 +24,11 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from filelock import Timeout
 from sqlalchemy import Connection, select
 
+from shardlift.config.home import file_lock, write_file
+from shardlift.config.reading import text_of
 from shardlift.errors import BusyError, ShardliftError, UsageError
-from shardlift.home import file_lock, write_file
-from shardlift.printed import command
-from shardlift.reading import text_of
 from shardlift.store.tables import access_key, cluster
+from shardlift.text.printed import command
 
 _PREFIX = "v1."
 _KEY_BYTES = 32

@@ -12,11 +12,11 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import BusyError, EngineError, NotFoundError
 from shardlift.model import Access, Cluster, TrafficHook
-from shardlift.printed import command
 from shardlift.store.codec import from_json, to_json
 from shardlift.store.database import Database
 from shardlift.store.encryption import Encryption, key_ids
 from shardlift.store.tables import cluster, setting_change, task
+from shardlift.text.printed import command
 
 TRAFFIC = "traffic"
 """The kind of a row in the undo log that names a node which Shardlift took out of its load balancer."""

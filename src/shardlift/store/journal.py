@@ -255,7 +255,7 @@ class Journal:
                 raise FencedError(f"someone has deleted the task {task_id} and its cluster")
             return Control(row.aborting, row.paused, row.approved, policy_from(row.policy))
 
-    async def go_on(self, task_id: str) -> None:
+    async def mark_active(self, task_id: str) -> None:
         """Record that the task works on a node again. Call this before you change anything."""
         await self._control(task_id, at_rest=False, hold_until=None, waiting_for=None)
 

@@ -23,10 +23,10 @@ from typing import Any, TypeVar
 import structlog
 from sqlalchemy import Float, Integer, Select, Subquery, bindparam, case, func, or_, select, update
 
-from shardlift.clock import Clock
 from shardlift.errors import FencedError, ShardliftError
 from shardlift.store.database import Database
 from shardlift.store.tables import UtcTime, cluster, setting_change, task
+from shardlift.system.clock import Clock
 
 # The kind of a row in the undo log that describes a spare node: its name, and the whole node as JSON.
 SPARE = "spare"

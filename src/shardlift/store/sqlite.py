@@ -15,8 +15,8 @@ from sqlalchemy import URL, Connection, NullPool, create_engine, event
 from sqlalchemy.exc import DatabaseError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, create_async_engine
 
+from shardlift.config.home import rename, retire_database
 from shardlift.errors import UsageError
-from shardlift.home import rename, retire_database
 from shardlift.store.database import Database, StoreError
 from shardlift.store.sqlite_schema import (
     BUSY_TIMEOUT_S,

@@ -16,11 +16,11 @@ import structlog
 from filelock import Timeout
 from sqlalchemy import URL, NullPool, create_engine, event
 
+from shardlift.config.home import PRIVATE_FILE, file_lock, rename, unusable_home
 from shardlift.errors import BusyError
-from shardlift.home import PRIVATE_FILE, file_lock, rename, unusable_home
-from shardlift.printed import command
 from shardlift.store import schema
 from shardlift.store.database import StoreError
+from shardlift.text.printed import command
 
 BUSY_TIMEOUT_S = 5
 _ALONE_TIMEOUT_S = 2  # other new commands look at the schema for a moment

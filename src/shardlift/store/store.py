@@ -24,7 +24,6 @@ from shardlift.model import (
     TaskStatus,
     UpgradePathStatus,
 )
-from shardlift.printed import command
 from shardlift.store.codec import (
     cluster_from,
     node_from,
@@ -40,6 +39,7 @@ from shardlift.store.history import give_space_back
 from shardlift.store.leases import SPARE, TURNS, turn_time
 from shardlift.store.tables import cluster, node, project, route, setting_change, step, task
 from shardlift.store.task_reader import TaskReader, whole
+from shardlift.text.printed import command
 
 _TASKS, _NODES = with_text_of(task.c.plan), with_text_of(node.c.roles)
 # An upgrade changes the image, and a newer task of the same kind has done the same work.

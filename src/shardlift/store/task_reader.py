@@ -9,10 +9,10 @@ from typing import Any
 from sqlalchemy import Row, bindparam, select
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from shardlift.cache import Cache
 from shardlift.model import StepRow, Task, TaskStatus
 from shardlift.store.codec import from_row, task_from
 from shardlift.store.tables import step
+from shardlift.system.cache import Cache
 
 _STEPS_KEPT = 50_000
 _CHANGED = select(step).where(step.c.task_id == bindparam("of_task"), step.c.revision > bindparam("after"))

@@ -14,11 +14,11 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import BusyError
 from shardlift.model import Hop, Task, TaskStatus, UpgradePath, UpgradePathStatus, Wait, WaitKind
-from shardlift.printed import command
 from shardlift.store.codec import from_row, policy_from, policy_to_json, to_row, wait_from, wait_to_text
 from shardlift.store.database import Database
 from shardlift.store.store import busy, insert_task, require_available_in
 from shardlift.store.tables import cluster, in_site, route, route_hop, task
+from shardlift.text.printed import command
 
 _MOST = 1000
 _OPTIONS = ("reindex", "snapshot", "batch_size")  # tasks do not have them

@@ -7,11 +7,11 @@ import uuid
 from collections.abc import Callable
 from datetime import datetime
 
-from shardlift.clock import Clock
 from shardlift.model import Cluster, ClusterStatus, InstanceType, Node, Strategy
 from shardlift.simulator.build import build_world, sim_image
 from shardlift.simulator.parts import IndexSpec
 from shardlift.simulator.world import World
+from shardlift.system.clock import Clock
 from shardlift.trials.scenario import Scenario
 
 PROJECT = "trial"

@@ -9,13 +9,13 @@ from contextvars import ContextVar
 from pathlib import Path
 from typing import Any
 
+from shardlift.config.settings import Settings
 from shardlift.execution.backend import Backend
-from shardlift.execution.runner import Runner
 from shardlift.service.service import Service
-from shardlift.settings import Settings
 from shardlift.store.sqlite import connect
 from shardlift.store.synchronous import SynchronousConnection
 from shardlift.trials.time import VirtualClock
+from shardlift.work.runner import Runner
 
 _current: ContextVar[Process | None] = ContextVar("process", default=None)
 

@@ -12,11 +12,11 @@ from pathlib import Path
 
 from sqlalchemy import select
 
+from shardlift.config.settings import Settings
 from shardlift.errors import RefusedError, ShardliftError
 from shardlift.model import Policy, Task, TaskStatus, WaitKind
-from shardlift.service.requests import MigrateRequest, UpgradeRequest
+from shardlift.model.requests import MigrateRequest, UpgradeRequest
 from shardlift.service.service import Service
-from shardlift.settings import Settings
 from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.interceptors import NoInterceptor
 from shardlift.simulator.world import World

@@ -17,7 +17,7 @@ import pytest
 
 from tests.engine.secured import LOGIN, SecuredCluster, install, secured_cluster, start, stop, unpack
 from tests.engine.server import Server, probed
-from tests.quick_start import command
+from tests.support.quick_start import command
 
 _PLAYBOOK = Path(__file__).parents[3] / "docs" / "examples" / "upgrade.yml"
 _START_S = 300

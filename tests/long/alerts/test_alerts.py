@@ -24,7 +24,7 @@ from shardlift.execution.executor import Event
 from shardlift.model import Policy, SubStep, TaskStatus, Window
 from shardlift.server.app import create_app
 from shardlift.trials.time import EPOCH
-from tests.worlds import Lab, once
+from tests.support.clusters.worlds import Lab, once
 
 VIRTUAL_TIME = True
 RULES = Path(__file__).parents[3] / "deploy/prometheus/alerts.yml"

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from shardlift.config.settings import Settings
 from shardlift.emulator.fault_requests import FaultRequest, Faults
 from shardlift.emulator.server import Ready, Shape, emulating
 from shardlift.model import Health, Simulation
 from shardlift.service.service import Service
-from shardlift.settings import Settings
 from shardlift.simulator.engine import SimEngine
 from tests.clients.scenario import Member, scenario
 

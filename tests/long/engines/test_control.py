@@ -17,7 +17,7 @@ import pytest
 from shardlift.demo.client import Call, ClusterClient
 from shardlift.demo.stage import Stage, under_load, versions
 from shardlift.model import Strategy
-from shardlift.service.profile import read_credentials
+from shardlift.service.home.profile import read_credentials
 from tests.engine.cluster import RATES, say
 from tests.engine.sdk_upgrade import (
     Sdk,

@@ -10,7 +10,7 @@ import pytest
 
 from shardlift.demo.stage import Stage, under_load
 from shardlift.model import Strategy
-from shardlift.service.profile import read_credentials
+from shardlift.service.home.profile import read_credentials
 from tests.engine.cluster import RATES, say
 from tests.engine.sdk_upgrade import (
     NOTHING_LEFT,

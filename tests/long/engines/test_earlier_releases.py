@@ -12,17 +12,17 @@ from pathlib import Path
 
 import pytest
 
+from shardlift.config.settings import load_settings
 from shardlift.demo.client import ClusterClient
 from shardlift.demo.load import create_indices, load
 from shardlift.demo.stage import Stage, fetch, under_load
-from shardlift.hosts.this_machine import FolderAgent, ThisMachine
+from shardlift.hosts.local.this_machine import FolderAgent, ThisMachine
 from shardlift.model import SubStep
 from shardlift.server.backends import open_home_service
-from shardlift.service.profile import read_credentials
-from shardlift.settings import load_settings
+from shardlift.service.home.profile import read_credentials
 from tests.engine.cluster import RATES, real_home, say
 from tests.engine.sdk_upgrade import NOTHING_LEFT, assert_served, processes, settings_of
-from tests.quick_start import command
+from tests.support.quick_start import command
 
 pytestmark = [pytest.mark.timeout(1800), pytest.mark.needs("git")]
 

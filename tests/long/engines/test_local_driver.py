@@ -16,18 +16,18 @@ from pathlib import Path
 import httpx
 import psutil
 
-from shardlift.hosts import addresses
-from shardlift.hosts.local import LocalDriver
+from shardlift.config.settings import Settings
+from shardlift.hosts.local import addresses
+from shardlift.hosts.local.driver import LocalDriver
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import InstanceType, Node
-from shardlift.settings import Settings
-from tests.driver_fakes import open_home
+from tests.support.hosts.driver_fakes import open_home
 
 _BOOT_TIMEOUT_S = 240
 _STARTER = """
 import asyncio, pickle, sys
-from shardlift.hosts.local import LocalDriver
+from shardlift.hosts.local.driver import LocalDriver
 from shardlift.images.store import ImageStore
 settings, node = pickle.load(sys.stdin.buffer)
 print("go", flush=True)

@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
-from shardlift.clock import SystemClock
 from shardlift.demo.client import Call, ClusterClient
 from shardlift.engine.rest import open_engine
 from shardlift.errors import RefusedError, ShardliftError
-from shardlift.execution.reindexing import Reindexing
 from shardlift.model import Rebuild
+from shardlift.system.clock import SystemClock
+from shardlift.work.rebuild_index import Reindexing
 from tests.engine.cluster import RealCluster, real_cluster, shared_images
 from tests.engine.managed_cluster import request_in
 from tests.engine.reindex_module import images_with_reindex

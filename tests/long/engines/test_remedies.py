@@ -18,9 +18,9 @@ import pytest
 from shardlift.execution.executor import Event
 from shardlift.images.catalogue import Catalogue
 from shardlift.model import Policy, StepStatus, Strategy, Task, TaskStatus
+from shardlift.model.requests import UpgradeRequest
+from shardlift.planning.advice.runbook import Action
 from shardlift.planning.rules.placement import searchable_snapshots
-from shardlift.planning.runbook import Action
-from shardlift.service.requests import UpgradeRequest
 from tests.engine import plugin
 from tests.engine.blocking_states import ALLOCATION, PIN, index_settings, new_index, persistent
 from tests.engine.cluster import RealCluster, linked_images, real_cluster, say
@@ -28,8 +28,8 @@ from tests.engine.managed_cluster import ManagedCluster, managed_cluster, reques
 from tests.remedies import troubles
 from tests.remedies.cases import DOCUMENTS, UNKNOWN_LATER, UNKNOWN_TO_INDICES, filled
 from tests.remedies.reading import ways
+from tests.support.clusters.worlds import once
 from tests.unit.test_rules import WARNS
-from tests.worlds import once
 
 pytestmark = pytest.mark.timeout(600)
 

@@ -9,12 +9,12 @@ from dataclasses import replace
 import pytest
 import pytest_asyncio
 
-from shardlift.clock import SystemClock
 from shardlift.errors import EngineError
 from shardlift.images.catalogue import Catalogue
 from shardlift.model import Finding, Version, ZoneChange
-from shardlift.planning.reindexing import plan_rebuilds
-from shardlift.service.checking import check_intent
+from shardlift.planning.paths.reindexing import plan_rebuilds
+from shardlift.system.clock import SystemClock
+from shardlift.work.checking.check import check_intent
 from tests.engine.blocking_states import ALLOCATION, index_settings, new_index, persistent
 from tests.engine.cluster import RealCluster, real_cluster, say
 from tests.engine.fixtures import QUICK

@@ -9,13 +9,13 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from shardlift.clock import SystemClock
+from shardlift.config.settings import Settings
 from shardlift.images.catalogue import Catalogue
 from shardlift.model import Access, Move, Node, Policy, Strategy, Task, TaskStatus
+from shardlift.model.requests import RestartRequest, UpgradeRequest
 from shardlift.server.real_backend import RealBackend
 from shardlift.service.opening import open_service
-from shardlift.service.requests import RestartRequest, UpgradeRequest
-from shardlift.settings import Settings
+from shardlift.system.clock import SystemClock
 from tests.engine.blocking_states import ALLOCATION, PIN, index_settings, new_index, persistent
 from tests.engine.cluster import real_cluster, say
 from tests.engine.managed_cluster import ManagedCluster, managed_cluster, request_in

@@ -14,7 +14,7 @@ from tests.answers.nodes import SECURED, running
 from tests.answers.roles import refusals
 from tests.answers.scenes import play_all
 from tests.engine.secured import SecuredNode, secured_cluster
-from tests.quick_start import command
+from tests.support.quick_start import command
 
 
 @pytest.mark.parametrize("reference", SECURED)

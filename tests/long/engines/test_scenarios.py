@@ -1,4 +1,4 @@
-"""The scenarios of `tests.scenarios` on real nodes. `tests/flows/test_scenarios_sim.py` expects the same results."""
+"""The scenarios of `scenarios.py` on real nodes. `tests/flows/test_scenarios_sim.py` expects the same results."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from shardlift.execution.executor import Event
-from tests import scenarios
 from tests.engine.blocking_states import index_settings, new_index
 from tests.engine.cluster import real_cluster, say
 from tests.engine.managed_cluster import ManagedCluster, managed_cluster
-from tests.scenario_cluster import ScenarioCluster
+from tests.support.clusters import scenarios
+from tests.support.clusters.scenario_cluster import ScenarioCluster
 
 pytestmark = pytest.mark.timeout(600)
 

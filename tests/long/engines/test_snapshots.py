@@ -25,8 +25,8 @@ from shardlift.errors import EngineError
 from shardlift.model import Strategy
 from shardlift.server.app import create_app
 from tests.engine.cluster import runner_of, say
-from tests.running_server import until
-from tests.served import served_here
+from tests.support.api.running_server import until
+from tests.support.api.served import served_here
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable, Mapping
 import httpx
 import pytest
 
-from shardlift.hosts.translate import Release, translate_settings
-from shardlift.hosts.yaml_settings import SettingsFile
+from shardlift.hosts.configuration.translate import Release, translate_settings
+from shardlift.hosts.configuration.yaml_settings import SettingsFile
 from shardlift.images.catalogue import Catalogue
 from shardlift.releases.removed_settings import removed_in
 from tests.engine.cluster import RealCluster, real_cluster, shared_images

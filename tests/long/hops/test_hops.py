@@ -18,7 +18,7 @@ from shardlift.demo.server import log_tail, serving
 from shardlift.demo.stage import under_load
 from shardlift.errors import RefusedError
 from shardlift.model import Strategy, TaskStatus, UpgradePath, UpgradePathStatus
-from shardlift.service.requests import UpgradeRequest
+from shardlift.model.requests import UpgradeRequest
 from tests.engine.cluster import RATES, say
 from tests.engine.loaded_cluster import LoadedCluster, assert_served, ess, loaded_cluster, upgrade
 

@@ -17,10 +17,10 @@ from datetime import UTC, datetime
 import pytest
 
 from shardlift.errors import DriverError
-from shardlift.hosts.agent import AGENT, HostAgent, Installation, JobState, program
-from shardlift.hosts.node_agent import UnitState
+from shardlift.hosts.agent.node import UnitState
+from shardlift.hosts.agent.systemd import AGENT, HostAgent, Installation, JobState, program
 from shardlift.hosts.protocol import HostUnreachableError
-from shardlift.hosts.ssh import SshHosts
+from shardlift.hosts.ssh.commands import SshHosts
 from shardlift.images.extras import Extra, Extras
 from shardlift.model import PluginSeen, Rehearsal, SshLogin
 from tests.hosts.packages import OPENSEARCH_PLUGIN as PLUGIN

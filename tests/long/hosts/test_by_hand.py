@@ -16,7 +16,7 @@ from tests.hosts.archives import TARGET, make_package_books
 from tests.hosts.books import HOSTS, Books
 from tests.hosts.rack import Rack, address
 from tests.hosts.upgrades import UPGRADE_S, add_java_option, keep_java_option, log_in, shown, use_rpm, versions_of
-from tests.quick_start import command
+from tests.support.quick_start import command
 
 # As people read it on a terminal.
 _PRINTED = re.compile(r"on (\w+), .*?run `(.+?)`(?:;|\.|$)", re.MULTILINE)

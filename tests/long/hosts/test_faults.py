@@ -18,7 +18,7 @@ from tests.engine.crashing_serve import end_leases
 from tests.engine.server import Server
 from tests.hosts.books import HOSTS, Books
 from tests.hosts.upgrades import UPGRADE_S, adopt, ended, log_in, nothing_left, shown, versions_of
-from tests.quick_start import command
+from tests.support.quick_start import command
 
 _HOUR_S = 3600
 _DROP_IN = "/etc/systemd/system/opensearch.service.d/only-old.conf"

@@ -16,7 +16,7 @@ from tests.hosts.books import HOSTS, SPARE, Books, clear_spare
 from tests.hosts.rack import Rack, address
 from tests.hosts.sameness import all_of, assert_same
 from tests.hosts.upgrades import adopt, ended, log_in, nothing_left, refused
-from tests.quick_start import command
+from tests.support.quick_start import command
 
 _CERTS = "/etc/elasticsearch/certs"
 _SOURCE = "echo 'deb [trusted=yes] file:/srv/share/repo-elastic ./' | sudo tee /etc/apt/sources.list.d/elastic.list"

@@ -18,7 +18,7 @@ from tests.engine.server import Server, probed
 from tests.hosts.books import HOSTS, SPARE, Books
 from tests.hosts.rack import Rack, address
 from tests.hosts.upgrades import adopt, ended, log_in, logs, nothing_left, renew
-from tests.quick_start import command
+from tests.support.quick_start import command
 
 # A new configuration: each node gets its zone.
 _ZONES = """#!/bin/sh

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from shardlift.model import PluginSeen
-from shardlift.planning.by_hand import upgrade_commands
+from shardlift.planning.advice.by_hand import upgrade_commands
 from tests.hosts.packages import fakes
 from tests.hosts.rack import Rack
-from tests.observations import member
-from tests.samples import make_image
+from tests.support.clusters.observations import member
+from tests.support.clusters.samples import make_image
 
 INSTALL = r"""
 set -e

@@ -12,18 +12,18 @@ from uuid import uuid4
 
 import pytest
 
-from shardlift.hosts.agent import AGENT
+from shardlift.hosts.agent.systemd import AGENT
 from shardlift.model import Policy
-from shardlift.planning.by_hand import restart_instruction
-from shardlift.service.monitor import Reading
+from shardlift.planning.advice.by_hand import restart_instruction
+from shardlift.watching.monitor import Reading
 from tests.hosts.books import SPARE, Books
 from tests.hosts.upgrades import adopt, log_in
 from tests.long.hosts.test_replacements import give_certificate, spare
 from tests.long.hosts.test_restarts import _PASSWORD
-from tests.observations import NAMES, member
-from tests.quick_start import Shardlift, command
 from tests.remedies.reading import commands
-from tests.samples import START
+from tests.support.clusters.observations import NAMES, member
+from tests.support.clusters.samples import START
+from tests.support.quick_start import Shardlift, command
 from tests.unit.test_page_views import GREEN, ONE, TWO
 from tests.unit.test_products import OTHER, USUAL, nodes
 from tests.unit.test_products import commands as commands_of_the_page

@@ -17,7 +17,7 @@ from tests.hosts.packages import fakes
 from tests.hosts.rack import address
 from tests.hosts.sameness import all_of, assert_same
 from tests.hosts.upgrades import RevivingServer, adopt, ended, log_in, nothing_left, shown, versions_of
-from tests.quick_start import command
+from tests.support.quick_start import command
 
 _CERTS = "/etc/opensearch/certs"
 # The rehearsal runs no such commands, so it does not see that.

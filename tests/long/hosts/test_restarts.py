@@ -16,7 +16,7 @@ import pytest
 from tests.engine.server import Server
 from tests.hosts.books import HOSTS, Books
 from tests.hosts.upgrades import RevivingServer, adopt, ended, log_in, nothing_left, shown, versions_of
-from tests.quick_start import Shardlift, command
+from tests.support.quick_start import Shardlift, command
 
 _BOOT = "cat /proc/sys/kernel/random/boot_id"
 _PATCH = """#!/bin/bash

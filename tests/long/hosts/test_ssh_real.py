@@ -10,7 +10,7 @@ import pytest
 
 from shardlift.errors import DriverError
 from shardlift.hosts.protocol import Completed, Host, HostUnreachableError
-from shardlift.hosts.ssh import SshHosts
+from shardlift.hosts.ssh.commands import SshHosts
 from shardlift.model import SshLogin
 from tests.hosts.rack import Rack
 

@@ -14,7 +14,7 @@ from tests.hosts.books import HOSTS, Books
 from tests.hosts.packages import ELASTICSEARCH_PLUGIN
 from tests.hosts.rack import Rack
 from tests.hosts.upgrades import UPGRADE_S, adopt, log_in, plugins_of, upgraded, use_rpm, versions_of
-from tests.quick_start import Shardlift, command
+from tests.support.quick_start import Shardlift, command
 
 
 async def test_one_cluster_has_hosts_with_rpm_and_with_deb(

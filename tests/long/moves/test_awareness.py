@@ -9,8 +9,8 @@ import pytest
 
 from shardlift.engine.rest import open_engine
 from shardlift.model import AWARE_OF, BALANCE, forced_setting
+from shardlift.model.requests import MigrateRequest
 from shardlift.planning.allocation.limits import zone_attribute
-from shardlift.service.requests import MigrateRequest
 from tests.engine.cluster import RealCluster, real_cluster
 from tests.engine.loaded_cluster import ess, loaded_cluster
 

@@ -20,12 +20,12 @@ from pathlib import Path
 import pytest
 
 from shardlift.demo.client import Call
-from shardlift.hosts import jvm
-from shardlift.hosts.users import owner
+from shardlift.hosts.local import jvm
+from shardlift.hosts.local.users import owner
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import Image, Node, StepStatus, Strategy, Task, TaskStatus
-from shardlift.service.requests import UpgradeRequest
+from shardlift.model.requests import UpgradeRequest
 from tests.engine import plugin
 from tests.engine.cluster import say
 from tests.engine.loaded_cluster import OLD, LoadedCluster, ess, loaded_cluster

@@ -21,10 +21,10 @@ from shardlift.errors import HookError
 from shardlift.load_balancers.haproxy import Haproxy
 from shardlift.model import Node, Strategy, TrafficHook
 from shardlift.model.hooks import HookKind
-from shardlift.service.requests import RestartRequest, UpgradeRequest
+from shardlift.model.requests import RestartRequest, UpgradeRequest
 from tests.engine.cluster import real_home, say
 from tests.engine.loaded_cluster import OLD, LoadedCluster, ess, loaded_cluster
-from tests.observations import CLUSTER
+from tests.support.clusters.observations import CLUSTER
 
 pytestmark = pytest.mark.timeout(900)
 

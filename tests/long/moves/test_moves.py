@@ -21,7 +21,7 @@ import pytest
 
 from shardlift.demo.client import Call
 from shardlift.model import InstanceType, Node, Strategy, Task, TaskKind
-from shardlift.service.requests import NodeGroup
+from shardlift.model.requests import NodeGroup
 from tests.engine.cluster import say
 from tests.engine.loaded_cluster import AWARENESS, LoadedCluster, ess, loaded_cluster, upgrade
 

@@ -9,8 +9,8 @@ import pytest
 
 from shardlift.demo.load import load
 from shardlift.model import Gates, Strategy
-from shardlift.planning.recovery_rate import RECOVERY_LIMIT, Load, judge_load
-from shardlift.service.requests import UpgradeRequest
+from shardlift.model.requests import UpgradeRequest
+from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT, Load, judge_load
 from tests.engine.cluster import say
 from tests.engine.loaded_cluster import LoadedCluster, ess, loaded_cluster
 

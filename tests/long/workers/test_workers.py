@@ -11,17 +11,17 @@ from pathlib import Path
 
 import pytest
 
+from shardlift.config.settings import Settings
 from shardlift.demo.client import ClusterClient
 from shardlift.demo.load import INDICES, create_indices, load
 from shardlift.demo.probe import Probe, Rates
 from shardlift.demo.stage import fetch, versions
 from shardlift.demo.verify import verify_probe
 from shardlift.model import Cluster, InstanceType, TaskStatus
+from shardlift.model.requests import CreateCluster, NodeGroup, UpgradeRequest
 from shardlift.server.backends import open_home_service
-from shardlift.service.requests import CreateCluster, NodeGroup, UpgradeRequest
 from shardlift.service.service import Service
-from shardlift.settings import Settings
-from tests.fleet import (
+from tests.support.databases.fleet import (
     NEW,
     OLD,
     assert_survived,
@@ -33,7 +33,7 @@ from tests.fleet import (
     upgrade_many,
     witnessed,
 )
-from tests.postgresql import running
+from tests.support.databases.postgresql import running
 
 pytestmark = pytest.mark.timeout(3600)
 

@@ -8,7 +8,7 @@ from playwright.sync_api import Browser, BrowserContext, Page, expect
 
 from tests.real.gallery import Gallery, closed_window, node, until
 from tests.real.site import Site, fact, press
-from tests.rest_cluster import Member, RestCluster, serving
+from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 
 
 def see(page: Page, words: str) -> None:

@@ -7,7 +7,7 @@ from playwright.sync_api import BrowserContext, Page, expect
 from tests.real.gallery import closed_window, node
 from tests.real.page.test_clicks import see
 from tests.real.site import Site, fact, press
-from tests.rest_cluster import Member, RestCluster, serving
+from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 
 
 def check(site: Site, page: Page, cluster: RestCluster, url: str) -> None:

@@ -5,16 +5,16 @@ from __future__ import annotations
 from dataclasses import replace
 
 from shardlift.execution.context import BOOT_PAUSE_S, READING_REST, Outcome, StepContext, StepFailedError
-from shardlift.execution.ended import engine_ended
 from shardlift.execution.host_work.note import note_for
-from shardlift.execution.spare_nodes import take_over
-from shardlift.hosts.scripts import script_of
+from shardlift.execution.nodes.ended_process import engine_ended
+from shardlift.execution.nodes.spare_nodes import take_over
+from shardlift.hosts.ssh.scripts import script_of
 from shardlift.model import Health, SubStep
 from shardlift.model.sub_step import STOPPING
-from shardlift.printed import named
-from shardlift.program import said
-from shardlift.readable import counted
 from shardlift.releases.built_in import is_built_in
+from shardlift.system.program import said
+from shardlift.text.printed import named
+from shardlift.text.readable import counted
 
 _PROCESS_LOOK_S = 2.0  # each look costs the host processor time, which its engine needs now
 

@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 
 from shardlift.errors import EngineError, SameNameError
-from shardlift.execution.astray import astray
 from shardlift.execution.context import (
     READING_REST,
     AbortedError,
@@ -17,14 +16,15 @@ from shardlift.execution.context import (
     StepFailedError,
     SuspendedError,
 )
-from shardlift.execution.danger import danger, stop_question
 from shardlift.execution.host_work.by_others import ByOthers, arrival, has_stopped, members_of
-from shardlift.execution.joining import JOIN_PAUSE_S, another_joins
-from shardlift.execution.late_copies import move_late_copies
+from shardlift.execution.nodes.danger import danger, stop_question
+from shardlift.execution.nodes.joining import JOIN_PAUSE_S, another_joins
+from shardlift.execution.nodes.missing_member import astray
+from shardlift.execution.shards.late_copies import move_late_copies
 from shardlift.model import ALLOCATION_ENABLE, NodeSeen, Severity, SubStep, Wait, WaitKind, paused
-from shardlift.planning.by_hand import instruction, replacement_instruction, restart_instruction
+from shardlift.planning.advice.by_hand import instruction, replacement_instruction, restart_instruction
 from shardlift.planning.rules.returning import copies_can_return
-from shardlift.printed import named
+from shardlift.text.printed import named
 
 # The rule copies_can_return reads the whole cluster, and a person may take days.
 _RULE_S = 15.0

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from datetime import datetime, timedelta
 
+from shardlift.config.home import home_id
 from shardlift.errors import SameNameError
 from shardlift.execution.context import Outcome, StepContext, StepFailedError
 from shardlift.execution.host_work.by_others import ByOthers, arrival, has_stopped, members_of
-from shardlift.execution.joining import JOIN_PAUSE_S, another_joins
-from shardlift.home import home_id
+from shardlift.execution.nodes.joining import JOIN_PAUSE_S, another_joins
 from shardlift.model import NodeSeen
-from shardlift.printed import named
-from shardlift.program import run_program, said
+from shardlift.system.program import run_program, said
+from shardlift.text.printed import named
 
 # While the program runs, the progress of the sub-step has these: the home whose server runs it, and until when it may
 # run. If this server is lost, the program goes on, and only a server of the same home sees its end.

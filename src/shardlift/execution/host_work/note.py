@@ -7,9 +7,9 @@ from collections.abc import Iterable, Iterator
 
 from shardlift.execution.context import StepContext
 from shardlift.execution.undo_log import JOBS, LIMIT, TOKEN, VALUE
-from shardlift.printed import command, named, request
 from shardlift.store.hooks import TRAFFIC
 from shardlift.store.journal import SettingChange
+from shardlift.text.printed import command, named, request
 
 
 async def note_for(ctx: StepContext) -> tuple[str, ...]:

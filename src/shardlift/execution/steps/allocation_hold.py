@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from shardlift.errors import EngineError
 from shardlift.execution.context import Outcome, StepContext
-from shardlift.execution.retention_leases import wait_for_leases
+from shardlift.execution.shards.retention_leases import wait_for_leases
 from shardlift.model import ALLOCATION_ENABLE
 
 _NAMED = 10

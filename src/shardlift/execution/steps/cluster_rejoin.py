@@ -7,11 +7,11 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from shardlift.errors import EngineError, HookError
-from shardlift.execution.astray import astray
 from shardlift.execution.context import READING_REST, Outcome, StepContext, StepFailedError, SuspendedError
-from shardlift.execution.ended import engine_ended
-from shardlift.execution.joining import JOIN_PAUSE_S, another_joins
-from shardlift.execution.missing_copies import Unassigned, canary_copies
+from shardlift.execution.nodes.ended_process import engine_ended
+from shardlift.execution.nodes.joining import JOIN_PAUSE_S, another_joins
+from shardlift.execution.nodes.missing_member import astray
+from shardlift.execution.shards.missing_copies import Unassigned, canary_copies
 from shardlift.execution.undo_log import VOTING
 from shardlift.hosts.protocol import Owner
 from shardlift.model import (
@@ -28,7 +28,7 @@ from shardlift.model import (
 )
 from shardlift.model.task import APPROVED_AT
 from shardlift.planning.rules.unassigned import unexplained_unassigned
-from shardlift.printed import command
+from shardlift.text.printed import command
 
 _LONG_POLL_S = 2.0
 # How long another node may be missing before the sub-step fails. The engines themselves drop a node after three failed

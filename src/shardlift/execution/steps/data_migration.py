@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from shardlift.execution.context import Outcome, StepContext
-from shardlift.execution.evacuation import evacuate
-from shardlift.execution.explicit_moves import move_last_copies
-from shardlift.execution.recovery_rate import with_raised_rate
-from shardlift.execution.spare_nodes import context_of_spare, join_spare, join_temporary_master, with_empty_node
+from shardlift.execution.nodes.spare_nodes import context_of_spare, join_spare, join_temporary_master, with_empty_node
+from shardlift.execution.shards.evacuation import evacuate
+from shardlift.execution.shards.explicit_moves import move_last_copies
+from shardlift.execution.shards.recovery_rate import with_raised_rate
 from shardlift.model import SubStep
 
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from shardlift.execution.context import Outcome, StepContext, StepFailedError
-from shardlift.execution.danger import danger
 from shardlift.execution.host_work import host_work
-from shardlift.execution.late_copies import LateCopies, move_late_copies
-from shardlift.execution.spare_nodes import join_temporary_master
-from shardlift.hosts.scripts import script_of
+from shardlift.execution.nodes.danger import danger
+from shardlift.execution.nodes.spare_nodes import join_temporary_master
+from shardlift.execution.shards.late_copies import LateCopies, move_late_copies
+from shardlift.hosts.ssh.scripts import script_of
 
 # A node that does not answer for a moment is not away.
 _BLIP_S = 10.0

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from shardlift.execution.context import READING_REST, Outcome, StepContext, StepFailedError
-from shardlift.execution.danger import stop_question
-from shardlift.execution.late_copies import move_late_copies
+from shardlift.execution.nodes.danger import stop_question
+from shardlift.execution.shards.late_copies import move_late_copies
 from shardlift.model import Finding, Health, Observation, Severity
 from shardlift.planning.rules.lists import check_node
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from shardlift.execution.context import Outcome, StepContext, StepFailedError
 from shardlift.execution.host_work import host_work
-from shardlift.execution.spare_nodes import remove_unneeded_spare
+from shardlift.execution.nodes.spare_nodes import remove_unneeded_spare
 from shardlift.model import Health, SubStep
 
 

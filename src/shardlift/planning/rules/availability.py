@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from shardlift.model import Finding, IndexSeen, Strategy, TaskKind
-from shardlift.planning.changes import change_indices
+from shardlift.planning.advice.changes import change_indices
+from shardlift.planning.plan.votes import expected_electorate, moved_masters, temporary_master_problem
 from shardlift.planning.roles import expected_data, expected_masters
 from shardlift.planning.rules.leftovers import foreign_excludes
 from shardlift.planning.rules.placement import evacuation_room
@@ -20,9 +21,8 @@ from shardlift.planning.safety import (
     last_copies,
     shard_names,
 )
-from shardlift.planning.votes import expected_electorate, moved_masters, temporary_master_problem
-from shardlift.printed import request
-from shardlift.readable import counted, some
+from shardlift.text.printed import request
+from shardlift.text.readable import counted, some
 
 # The CSS contract: fewer data nodes than this cannot be upgraded through it (CSS.0074), because it empties each node.
 _DATA_NODES_MIN = 3

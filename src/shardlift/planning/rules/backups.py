@@ -9,8 +9,8 @@ from datetime import timedelta
 from shardlift.model import ADOPTED, SSH, EngineKind, Finding, Observation, Version
 from shardlift.model.backups import own_repository
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
-from shardlift.printed import command, named, request
-from shardlift.readable import some
+from shardlift.text.printed import command, named, request
+from shardlift.text.readable import some
 
 _BACKUP_AGE_MAX = timedelta(days=2)
 _CLOSED_SHARDS = Version(7, 2, 0)  # before, a snapshot with a closed index fails

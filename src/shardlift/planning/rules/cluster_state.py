@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from shardlift.model import Finding, Health, NodeSeen, Observation, ShardCopy
-from shardlift.planning.changes import keep_replicas
+from shardlift.planning.advice.changes import keep_replicas
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.unassigned import left_behind, unexplained_unassigned, waits_for_node
-from shardlift.printed import request
-from shardlift.readable import some
+from shardlift.text.printed import request
+from shardlift.text.readable import some
 
 # Limits of the CSS load check, as its user guide gives them.
 _SEARCH_QUEUE_MAX = 1000

@@ -21,7 +21,7 @@ from shardlift.model import (
 from shardlift.planning.allocation.limits import words
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.zones import held_settings
-from shardlift.readable import size
+from shardlift.text.readable import size
 
 # CSS asks for 20 % of the disk to stay free while one node's data sits on the others; also below the engines' own low
 # watermark of 85 %.

@@ -6,14 +6,14 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 from shardlift.model import EngineKind, Finding, HostReport, Image, IndexSeen, Version
-from shardlift.planning.changes import delete_index
+from shardlift.planning.advice.changes import delete_index
+from shardlift.planning.advice.system_indices import disposable, is_system, rebuild_by_engine
+from shardlift.planning.paths.versions import cannot_open, hop_allowed, opens_read_only
 from shardlift.planning.rules.next_start import host_quiet
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
-from shardlift.planning.system_indices import disposable, is_system, rebuild_by_engine
-from shardlift.planning.versions import cannot_open, hop_allowed, opens_read_only
-from shardlift.printed import command, request
-from shardlift.readable import some
 from shardlift.releases.built_in import is_built_in
+from shardlift.text.printed import command, request
+from shardlift.text.readable import some
 
 _REHEARSED = {  # how to report the answer, the reason, and the remedy
     "fails": (

@@ -6,13 +6,13 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from shardlift.model import ClusterSettings, Finding, TaskKind
+from shardlift.planning.advice.changes import change_settings, lift_settings
 from shardlift.planning.allocation.filters import matches
 from shardlift.planning.allocation.limits import words
-from shardlift.planning.changes import change_settings, lift_settings
 from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, put_settings, warns
-from shardlift.printed import request
-from shardlift.readable import some
 from shardlift.releases.removed_settings import removed_in
+from shardlift.text.printed import request
+from shardlift.text.readable import some
 
 _ENABLE = "cluster.routing.allocation.enable"
 _INDEX_ENABLE = "index.routing.allocation.enable"

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 from shardlift.model import EngineKind, Finding, HostReport, TaskKind
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
-from shardlift.printed import command
-from shardlift.readable import some
+from shardlift.text.printed import command
+from shardlift.text.readable import some
 
 _CERTIFICATE_S = 14 * 86_400
 _CLOCK_S = 60

@@ -10,11 +10,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from shardlift.model import EngineKind, Finding, Node
+from shardlift.planning.plan.votes import masters_at_once
 from shardlift.planning.roles import TIERS, eligible, expected_masters, tier
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.safety import last_copies
-from shardlift.planning.votes import masters_at_once
-from shardlift.readable import some
+from shardlift.text.readable import some
 
 _TIER_NAMES = (*TIERS, "data", "without data", "masters alone")
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from shardlift.model import AWARENESS, EngineKind, Finding, IndexSeen, Strategy, TaskKind, Version, forced_setting
+from shardlift.planning.advice.changes import change_settings, delete_index, drop_replicas, lift_settings
 from shardlift.planning.allocation.limits import words
-from shardlift.planning.changes import change_settings, delete_index, drop_replicas, lift_settings
 from shardlift.planning.roles import expected_data
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
-from shardlift.printed import request
-from shardlift.readable import some
+from shardlift.text.printed import request
+from shardlift.text.readable import some
 
 _SHARDS_MAX = "cluster.max_shards_per_node"
 _SHARDS_MAX_DEFAULT = 1000

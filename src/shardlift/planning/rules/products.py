@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 from shardlift.model import EngineKind, Finding, Image, Version
 from shardlift.planning.rules.rule_input import RuleInput, warns
-from shardlift.readable import some
 from shardlift.releases.packages import DATA_NODE, WAZUH, Product, product_at
+from shardlift.text.readable import some
 
 _OPENSEARCH_3 = Version(3, 0, 0)
 _WAZUH_INDEX = "wazuh-alerts-"

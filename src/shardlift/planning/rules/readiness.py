@@ -7,13 +7,13 @@ from collections.abc import Iterable, Iterator
 from datetime import timedelta
 
 from shardlift.model import Deprecation, EngineKind, Finding, HostSeen, Image, TaskKind
-from shardlift.planning.changes import change_indices
+from shardlift.planning.advice.changes import change_indices
 from shardlift.planning.rules.leftovers import removal
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
-from shardlift.readable import some
 from shardlift.releases.jvm_options import refused_options
 from shardlift.releases.known_faults import faults_of
 from shardlift.releases.removed_settings import removed_in
+from shardlift.text.readable import some
 
 OVERRIDE = "compatibility.override_main_response_version"
 _SECURITY = "/_plugins/_security/api/validate"

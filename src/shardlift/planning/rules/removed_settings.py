@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 
 from shardlift.model import EngineKind, Finding, IndexSeen, Readiness
-from shardlift.planning.changes import change_indices, delete_index
+from shardlift.planning.advice.changes import change_indices, delete_index
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
-from shardlift.printed import request
-from shardlift.readable import some
 from shardlift.releases.removed_settings import RemovedSetting, removed_in
+from shardlift.text.printed import request
+from shardlift.text.readable import some
 
 _ARCHIVED = "archived."
 _OPENSEARCH_2 = 2

@@ -17,10 +17,10 @@ from shardlift.model import (
     Observation,
     forced_setting,
 )
+from shardlift.planning.advice.changes import change_settings
 from shardlift.planning.allocation.limits import words
-from shardlift.planning.changes import change_settings
 from shardlift.planning.rules.rule_input import blocks, warns
-from shardlift.readable import some
+from shardlift.text.readable import some
 
 
 def balanced(settings: ClusterSettings) -> bool:

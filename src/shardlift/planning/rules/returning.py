@@ -6,14 +6,14 @@ from collections.abc import Iterator
 from itertools import islice
 
 from shardlift.model import ALLOCATION_ENABLE, AWARE_OF, ClusterSettings, EngineKind, Finding, Severity
+from shardlift.planning.advice.remedies import remedy
 from shardlift.planning.allocation.limits import words
 from shardlift.planning.allocation.returning import Comeback, Homeless, homeless
-from shardlift.planning.remedies import remedy
 from shardlift.planning.rules.leftovers import foreign_excludes
 from shardlift.planning.rules.placement import zones_present
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
-from shardlift.printed import named
-from shardlift.readable import some
+from shardlift.text.printed import named
+from shardlift.text.readable import some
 
 _EXCLUDE = "cluster.routing.allocation.exclude."
 _COPIES_MAX = 200

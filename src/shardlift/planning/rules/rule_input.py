@@ -20,7 +20,7 @@ from shardlift.model import (
     TaskKind,
 )
 from shardlift.planning.allocation import limits
-from shardlift.printed import request
+from shardlift.text.printed import request
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,13 +7,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 
 from shardlift.model import AWARE_OF, ClusterSettings, Finding, ForcedZones, IndexSeen, NodeSeen, forced_setting
+from shardlift.planning.advice.changes import drop_replicas
 from shardlift.planning.allocation.limits import words
-from shardlift.planning.changes import drop_replicas
 from shardlift.planning.roles import expected_data
 from shardlift.planning.rules.placement import replicas_needed
 from shardlift.planning.rules.replica_balance import balance_findings
 from shardlift.planning.rules.rule_input import RuleInput, blocks, put_settings, warns
-from shardlift.readable import some
+from shardlift.text.readable import some
 
 
 def forced_zones(rule_input: RuleInput) -> ForcedZones | None:

@@ -13,7 +13,8 @@ import structlog
 from fastapi import Depends, Path, Request, Security
 from fastapi.security import APIKeyHeader
 
-from shardlift.clock import Clock
+from shardlift.access.audit import SIGN_IN, current_act
+from shardlift.access.sessions import Role
 from shardlift.errors import NotFoundError, NotPermittedError
 from shardlift.model import Cluster
 from shardlift.server.auth.limits import Limits, ThrottledError
@@ -29,9 +30,8 @@ from shardlift.server.errors import (
     sentence,
 )
 from shardlift.server.names import is_uuid, site_of
-from shardlift.service.audit import SIGN_IN, current_act
-from shardlift.service.sessions import Role
 from shardlift.store.keys import Key
+from shardlift.system.clock import Clock
 
 if TYPE_CHECKING:
     from shardlift.service.service import Service

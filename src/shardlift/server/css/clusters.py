@@ -14,13 +14,13 @@ from pydantic import Field
 from shardlift.hosts.at_once import on_each
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, ClusterStatus, Image, Node, StepStatus, SubStep, Task, TaskKind, TaskStatus
-from shardlift.readable import some
 from shardlift.server.auth.callers import Caller, CssCluster, css_caller
 from shardlift.server.css.documents import CssDocument, css_time
 from shardlift.server.css.pages import image_of
 from shardlift.server.css.schemas import Limit, Offset, Start
 from shardlift.server.errors import SERVER_ERROR
-from shardlift.service.presence import Presence
+from shardlift.text.readable import some
+from shardlift.watching.presence import Presence
 
 if TYPE_CHECKING:
     from shardlift.service.service import Service

@@ -10,7 +10,7 @@ from fastapi import Request
 
 from shardlift.model import Cluster, Image
 from shardlift.server.errors import BAD_AGENCY, ApiError
-from shardlift.service.upgrade_types import upgrade_type_of
+from shardlift.service.tasks.upgrade_types import upgrade_type_of
 
 _log = structlog.get_logger(__name__)
 

@@ -10,6 +10,7 @@ from fastapi import APIRouter, Path, Query, Request, Response
 
 from shardlift.errors import BusyError, DriverError, NotFoundError, UsageError
 from shardlift.model import InstanceType, TaskKind, TaskStatus
+from shardlift.model.requests import MigrateRequest, ReplaceRequest, RestartRequest
 from shardlift.server.auth.callers import CssCluster, Located
 from shardlift.server.bodies import css_parsed
 from shardlift.server.css import schemas, strict
@@ -25,7 +26,6 @@ from shardlift.server.errors import (
     ApiError,
     css_error,
 )
-from shardlift.service.requests import MigrateRequest, ReplaceRequest, RestartRequest
 
 router = APIRouter(tags=["CSS"])
 

@@ -10,9 +10,9 @@ from collections import Counter
 from fastapi import Request
 
 from shardlift.model import MULTI_AZ_CHANGE, Cluster, Image, InstanceType, Node, Task, TaskKind, TaskStatus
+from shardlift.model.requests import MigrateRequest
 from shardlift.model.values import listed
 from shardlift.server.errors import BAD_AZ, BAD_PARAMETER, CHECK_FAILED, NOT_RETRYABLE, ApiError, Row
-from shardlift.service.requests import MigrateRequest
 
 _IN_A_ZONE = 2
 _TWO_ZONES, _ZONES_MAX = 2, 3

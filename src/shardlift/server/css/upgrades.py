@@ -13,6 +13,7 @@ from pydantic import Field
 
 from shardlift.errors import NotFoundError, RefusedError, UsageError
 from shardlift.model import Strategy, Task, TaskKind
+from shardlift.model.requests import UpgradeRequest
 from shardlift.server.auth.callers import Caller, CssCluster, Located, css_caller
 from shardlift.server.bodies import css_parsed
 from shardlift.server.css import schemas, strict
@@ -32,7 +33,6 @@ from shardlift.server.errors import (
     css_error,
 )
 from shardlift.server.names import UPGRADE_TYPES, Counted, Whole, is_name, is_uuid
-from shardlift.service.requests import UpgradeRequest
 
 router = APIRouter(prefix="/v1.0/{project_id}", tags=["CSS"])
 

@@ -15,7 +15,7 @@ from shardlift.model import Task
 from shardlift.server.auth.callers import Caller, Located, Rights, authenticate
 from shardlift.server.errors import NOT_PERMITTED, ApiError
 from shardlift.server.names import Counted, Whole, is_name
-from shardlift.service.profile import default_project
+from shardlift.service.home.profile import default_project
 
 ALL_PROJECTS = "*"
 

@@ -11,6 +11,7 @@ from pydantic import AliasPath, BaseModel, BeforeValidator, ConfigDict, Field
 
 from shardlift.errors import UsageError
 from shardlift.model import USUAL_TYPES, HookKind, InstanceType, Leftovers, Simulation, Strategy, TrafficHook
+from shardlift.model.requests import CreateCluster, NodeGroup
 from shardlift.model.values import listed, spelled
 from shardlift.model.values.numbers import duration, size
 from shardlift.server.bodies import native_parsed
@@ -18,7 +19,6 @@ from shardlift.server.docs import body_of
 from shardlift.server.native.access import AdministeredCluster, Administrator, OwnedCluster, one_project
 from shardlift.server.native.operations import OperationDocument
 from shardlift.server.native.schemas import Document, ImageRef, TrafficHookDocument
-from shardlift.service.requests import CreateCluster, NodeGroup
 
 router = APIRouter(prefix="/api/v1/clusters", tags=["native"])
 

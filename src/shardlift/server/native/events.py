@@ -24,7 +24,7 @@ from shardlift.server.auth.callers import Caller, Located
 from shardlift.server.native.access import OfCluster, OfTask, SignedIn
 from shardlift.server.native.schemas import ClusterDocument, StepDocument, TaskHead
 from shardlift.server.waiting import waiting_of
-from shardlift.service.watching import SignedOutError
+from shardlift.watching.database_changes import SignedOutError
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 

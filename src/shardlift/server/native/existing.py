@@ -17,7 +17,7 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster, OwnedCluster, Owner, one_project
 from shardlift.server.native.schemas import CheckAnswer, ClusterDocument, Document, ImageRef
-from shardlift.service.existing import ExistingReport, check_existing, restart_under_way
+from shardlift.service.clusters.existing import ExistingReport, check_existing, restart_under_way
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 

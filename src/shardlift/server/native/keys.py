@@ -10,13 +10,13 @@ from typing import Annotated
 from fastapi import APIRouter, Path, Query, Request, Response
 from pydantic import BaseModel, ConfigDict, Field
 
+from shardlift.access.keys import OVERLAP_DEFAULT_S
 from shardlift.server.auth.callers import Caller
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import Administrator, Limit, SignedIn, Start, one_project
 from shardlift.server.native.projects import CredentialsDocument, shown_once
 from shardlift.server.native.schemas import Document
-from shardlift.service.keys import OVERLAP_DEFAULT_S
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 

@@ -8,6 +8,7 @@ from typing import Annotated, Literal
 from fastapi import APIRouter
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
 
+from shardlift.model.requests import MigrateRequest, Move, ReplaceRequest, RestartRequest
 from shardlift.model.values import spelled
 from shardlift.server.auth.callers import Located
 from shardlift.server.bodies import native_parsed
@@ -16,7 +17,6 @@ from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster, require_owner
 from shardlift.server.native.policies import asked_policy
 from shardlift.server.native.schemas import CheckAnswer, PolicyBody, TaskDocument
-from shardlift.service.requests import MigrateRequest, Move, ReplaceRequest, RestartRequest
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}", tags=["native"])
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from fastapi import APIRouter, Request
 from pydantic import BaseModel, ConfigDict, Field
 
+from shardlift.access.sessions import OWNER, Person, with_key
 from shardlift.server.auth.callers import Rights
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import SignedIn
 from shardlift.server.page_address import page_address
-from shardlift.service.sessions import OWNER, Person, with_key
 
 router = APIRouter(prefix="/api/v1/page-links", tags=["native"])
 

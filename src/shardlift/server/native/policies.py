@@ -8,7 +8,7 @@ from shardlift.model import Policy
 from shardlift.server.auth.callers import Located
 from shardlift.server.native.access import require_owner
 from shardlift.server.native.schemas import GatesBody, PolicyBody
-from shardlift.service.policies import policy_of
+from shardlift.service.tasks.policies import policy_of
 
 
 def asked_policy(found: Located, asked: PolicyBody, *, canary: bool) -> Policy:

@@ -7,13 +7,13 @@ from dataclasses import replace
 from fastapi import APIRouter, Request, Response
 from pydantic import BaseModel, ConfigDict, Field
 
+from shardlift.model.requests import Credentials
 from shardlift.server.auth.callers import Caller, Rights
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import Administrator, Owner
 from shardlift.server.native.schemas import Document
-from shardlift.service.profile import keep_profile
-from shardlift.service.requests import Credentials
+from shardlift.service.home.profile import keep_profile
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 

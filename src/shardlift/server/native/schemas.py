@@ -27,13 +27,13 @@ from shardlift.model import (
     WaitAction,
     WaitKind,
 )
+from shardlift.model.requests import NodeState
 from shardlift.model.values.releases import release
-from shardlift.planning.eta import eta
+from shardlift.planning.estimates.eta import eta
 from shardlift.releases.dates import released
 from shardlift.releases.plain import plain_release
 from shardlift.server.css.schemas import IMAGE_REF, ErrorBody, Truth
-from shardlift.service.policies import policy_of
-from shardlift.service.requests import NodeState
+from shardlift.service.tasks.policies import policy_of
 
 
 def iso_time(at: datetime | None) -> str | None:

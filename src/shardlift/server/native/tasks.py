@@ -11,6 +11,7 @@ from pydantic import Field
 
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Task, TaskKind
+from shardlift.model.requests import PolicyChange, UpgradeRequest
 from shardlift.server.auth.callers import Caller, Located
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
@@ -34,8 +35,7 @@ from shardlift.server.native.schemas import (
     UpgradeBody,
 )
 from shardlift.server.waiting import unless_gone, waiting_of
-from shardlift.service.requests import PolicyChange, UpgradeRequest
-from shardlift.service.watching import SignedOutError
+from shardlift.watching.database_changes import SignedOutError
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 

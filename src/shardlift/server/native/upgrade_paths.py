@@ -8,6 +8,7 @@ from fastapi import APIRouter
 from pydantic import Field
 
 from shardlift.model import UpgradePath
+from shardlift.model.requests import UpgradeRequest
 from shardlift.server.auth.callers import Located
 from shardlift.server.bodies import native_parsed
 from shardlift.server.css.schemas import Truth
@@ -15,7 +16,6 @@ from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster
 from shardlift.server.native.schemas import UpgradeBody, UpgradePathDocument, UpgradePathReportDocument
 from shardlift.server.native.tasks import upgrade_request_of
-from shardlift.service.requests import UpgradeRequest
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/route", tags=["native"])
 

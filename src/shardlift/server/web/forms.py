@@ -12,7 +12,7 @@ from shardlift.server.errors import native_error
 from shardlift.server.web.views.history import LIMITS
 from shardlift.server.web.views.words import rich, sentence
 from shardlift.server.web.visitors import Visitor
-from shardlift.service.policies import policy_of
+from shardlift.service.tasks.policies import policy_of
 
 
 @dataclass(slots=True)

@@ -19,13 +19,13 @@ from fastapi import APIRouter, Depends
 from fastapi.sse import format_sse_event
 from starlette.responses import RedirectResponse, Response
 
-from shardlift.cache import Cache
+from shardlift.access.sessions import Sessions
 from shardlift.errors import ShardliftError
 from shardlift.server.native.events import EventStream
 from shardlift.server.waiting import Waiting
 from shardlift.server.web.render import Shown, page
 from shardlift.server.web.visitors import Visit, Visitor
-from shardlift.service.sessions import Sessions
+from shardlift.system.cache import Cache
 
 _log = structlog.get_logger(__name__)
 

@@ -12,12 +12,12 @@ import structlog
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
+from shardlift.access.sessions import Person, Role
+from shardlift.config.reading import content_of, secret_of
+from shardlift.config.settings import Settings
 from shardlift.errors import ShardliftError, UsageError
-from shardlift.reading import content_of, secret_of
 from shardlift.server.web.visitors import ForbiddenError, service_of, set_cookie
-from shardlift.service.sessions import Person, Role
-from shardlift.settings import Settings
-from shardlift.tls import client_context
+from shardlift.system.tls import client_context
 
 if TYPE_CHECKING:
     from authlib.integrations.starlette_client import StarletteOAuth2App

@@ -12,11 +12,11 @@ from markupsafe import Markup
 from starlette.responses import HTMLResponse
 
 from shardlift import __version__
-from shardlift.printed import printable
+from shardlift.access.sessions import Role
 from shardlift.server.web.views import nodes, words
 from shardlift.server.web.views.standing import State, Work
 from shardlift.server.web.visitors import Visitor
-from shardlift.service.sessions import Role
+from shardlift.text.printed import printable
 
 ASSETS = {"page.css": "text/css", "page.js": "text/javascript"}
 # All people with the same rights share a rendering, so its forms have no token. `page` and our script put it in.

@@ -9,14 +9,14 @@ from dataclasses import replace
 
 from shardlift.errors import ShardliftError
 from shardlift.model import Cluster, ClusterStatus, Image, Task, TaskStatus, UpgradePathStatus
-from shardlift.planning.guess import restart_s
-from shardlift.planning.upgrade_path import find_upgrade_path
+from shardlift.planning.estimates.first_estimate import restart_s
+from shardlift.planning.paths.upgrade_path import find_upgrade_path
 from shardlift.server.web.views.cluster import Survey
 from shardlift.server.web.views.standing import Standing, last_turn
-from shardlift.service.monitor import FRESH_S, OLD_S, Reading
 from shardlift.service.service import Service
-from shardlift.service.upgrade_types import targets
+from shardlift.service.tasks.upgrade_types import targets
 from shardlift.store.courses import course_of
+from shardlift.watching.monitor import FRESH_S, OLD_S, Reading
 
 _EARLIER_MAX = 3
 

@@ -15,12 +15,12 @@ from urllib.parse import parse_qsl, urlsplit
 from fastapi import Depends, Request
 from starlette.responses import RedirectResponse, Response
 
+from shardlift.access.audit import current_act
+from shardlift.access.sessions import Person, Role
 from shardlift.errors import NotPermittedError, ShardliftError, UsageError
 from shardlift.model import Cluster, Task
 from shardlift.server.auth.callers import limits_of, read_body
 from shardlift.server.auth.limits import ThrottledError
-from shardlift.service.audit import current_act
-from shardlift.service.sessions import Person, Role
 
 if TYPE_CHECKING:
     from shardlift.service.service import Service

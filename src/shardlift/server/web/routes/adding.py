@@ -13,12 +13,12 @@ from typing import Any, TypeVar, cast
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
 
-from shardlift.cache import Cache
+from shardlift.access.sessions import Role
 from shardlift.engine.roles import role_of
 from shardlift.errors import ShardliftError, UsageError, wrong_value
 from shardlift.model import Access, EngineKind, InstanceType, Simulation, SshLogin, Strategy
+from shardlift.model.requests import CreateCluster, NodeGroup
 from shardlift.model.values import WrongValueError, addresses
-from shardlift.pem import pem_of
 from shardlift.planning.allocation.limits import zone_attribute
 from shardlift.server.web import standings
 from shardlift.server.web.forms import Form
@@ -29,12 +29,12 @@ from shardlift.server.web.views.lead import Lead
 from shardlift.server.web.views.standing import Standing, State
 from shardlift.server.web.views.words import release, text
 from shardlift.server.web.visitors import Visit, Visitor, done
-from shardlift.service.adoption import OtherClusterError
-from shardlift.service.existing import check_existing, cluster_of
-from shardlift.service.monitor import Reading
-from shardlift.service.profile import default_project
-from shardlift.service.requests import CreateCluster, NodeGroup
-from shardlift.service.sessions import Role
+from shardlift.service.clusters.adoption import OtherClusterError
+from shardlift.service.clusters.existing import check_existing, cluster_of
+from shardlift.service.home.profile import default_project
+from shardlift.system.cache import Cache
+from shardlift.system.pem import pem_of
+from shardlift.watching.monitor import Reading
 
 T = TypeVar("T")
 

@@ -8,6 +8,7 @@ from urllib.parse import urlencode
 from fastapi import APIRouter, HTTPException
 from starlette.responses import HTMLResponse, Response
 
+from shardlift.access.sessions import Role
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, Snapshot
@@ -23,9 +24,8 @@ from shardlift.server.web.views.lead import Button
 from shardlift.server.web.views.standing import Work
 from shardlift.server.web.views.words import NOUNS
 from shardlift.server.web.visitors import Visit, Visitor, done
-from shardlift.service.monitor import FRESH_S
 from shardlift.service.operations import Progress
-from shardlift.service.sessions import Role
+from shardlift.watching.monitor import FRESH_S
 
 router = APIRouter()
 

@@ -9,6 +9,7 @@ from urllib.parse import urlencode
 from fastapi import APIRouter, HTTPException, Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
+from shardlift.access.sessions import Person, Role, with_key
 from shardlift.server.auth.callers import Rights, key_of_token
 from shardlift.server.auth.limits import ThrottledError
 from shardlift.server.errors import ApiError
@@ -26,7 +27,6 @@ from shardlift.server.web.visitors import (
     service_of,
     set_cookie,
 )
-from shardlift.service.sessions import Person, Role, with_key
 
 router = APIRouter()
 

@@ -8,6 +8,8 @@ from dataclasses import dataclass, field, replace
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
 
+from shardlift.access.audit import ACCEPTED, current_act
+from shardlift.access.sessions import Role
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, Image
@@ -18,9 +20,7 @@ from shardlift.server.web.routes.upgrades import FIELDS, checked, form_of, reque
 from shardlift.server.web.views.history import LIMITS
 from shardlift.server.web.views.verdict import Found, sorted_out
 from shardlift.server.web.visitors import Visit, Visitor, done
-from shardlift.service.audit import ACCEPTED, current_act
 from shardlift.service.operations import Progress
-from shardlift.service.sessions import Role
 
 router = APIRouter()
 

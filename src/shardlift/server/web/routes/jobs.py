@@ -12,15 +12,15 @@ from typing import cast
 from fastapi import APIRouter
 from starlette.responses import Response
 
-from shardlift.cache import Cache
+from shardlift.access.audit import ACCEPTED, current_act, note
+from shardlift.access.sessions import Role
 from shardlift.errors import NotFoundError, RefusedError
 from shardlift.model import Cluster, Task
 from shardlift.server.web.live import live_page, live_route
 from shardlift.server.web.render import Shown, shown
 from shardlift.server.web.visitors import Visit, Visitor, done
-from shardlift.service.audit import ACCEPTED, current_act, note
 from shardlift.service.operations import Operation, OperationStatus, Progress
-from shardlift.service.sessions import Role
+from shardlift.system.cache import Cache
 
 router = APIRouter()
 

@@ -10,10 +10,12 @@ from typing import Any
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
 
+from shardlift.access.sessions import Role
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.protocol import Driver, Machines, Owner
 from shardlift.model import Cluster
-from shardlift.planning.guess import batches_s
+from shardlift.model.requests import MigrateRequest, Move, ReplaceRequest, RestartRequest
+from shardlift.planning.estimates.first_estimate import batches_s
 from shardlift.server.web import standings
 from shardlift.server.web.forms import Form
 from shardlift.server.web.render import page, shown
@@ -21,8 +23,6 @@ from shardlift.server.web.routes.jobs import start_task
 from shardlift.server.web.views import verdict
 from shardlift.server.web.views.nodes import planned
 from shardlift.server.web.visitors import Visit, Visitor
-from shardlift.service.requests import MigrateRequest, Move, ReplaceRequest, RestartRequest
-from shardlift.service.sessions import Role
 
 router = APIRouter()
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
 
+from shardlift.access.sessions import Role
 from shardlift.errors import ShardliftError
 from shardlift.server.web.forms import Form
 from shardlift.server.web.render import page, shown
 from shardlift.server.web.routes.jobs import Job, follow
 from shardlift.server.web.views.history import actor
 from shardlift.server.web.visitors import Visit, Visitor, done
-from shardlift.service.sessions import Role
 
 router = APIRouter()
 

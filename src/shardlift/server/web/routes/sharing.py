@@ -8,10 +8,10 @@ from urllib.parse import urlencode
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
 
+from shardlift.access.sessions import Role
 from shardlift.server.page_address import page_address
 from shardlift.server.web.render import page, shown
 from shardlift.server.web.visitors import Visit, Visitor, done, local
-from shardlift.service.sessions import Role
 
 router = APIRouter()
 

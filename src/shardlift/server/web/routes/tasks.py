@@ -11,11 +11,13 @@ from urllib.parse import urlencode
 from fastapi import APIRouter, HTTPException
 from starlette.responses import HTMLResponse, Response
 
+from shardlift.access.audit import note
+from shardlift.access.sessions import Role
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Fault, FaultKind, ReindexPlan, Task, TaskKind, TaskStatus
-from shardlift.planning.guess import batches_s
-from shardlift.printed import command
+from shardlift.model.requests import PolicyChange
+from shardlift.planning.estimates.first_estimate import batches_s
 from shardlift.server.backends import Backends
 from shardlift.server.web import standings
 from shardlift.server.web.forms import Form
@@ -31,14 +33,12 @@ from shardlift.server.web.views.nodes import picture
 from shardlift.server.web.views.standing import Standing, Work
 from shardlift.server.web.views.task_lead import task_lead
 from shardlift.server.web.visitors import Visit, Visitor, done
-from shardlift.service.audit import note
-from shardlift.service.canary import LOG_LINES, Comparison, compare
-from shardlift.service.monitor import FRESH_S, OLD_S
-from shardlift.service.requests import PolicyChange
 from shardlift.service.service import Service
-from shardlift.service.sessions import Role
 from shardlift.simulator import faults
 from shardlift.store.journal import changes_of
+from shardlift.text.printed import command
+from shardlift.watching.canary import LOG_LINES, Comparison, compare
+from shardlift.watching.monitor import FRESH_S, OLD_S
 
 router = APIRouter()
 

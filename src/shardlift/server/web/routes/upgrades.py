@@ -10,11 +10,13 @@ from urllib.parse import urlencode
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
+from shardlift.access.sessions import Role
 from shardlift.errors import RefusedError, ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.protocol import Driver, Owner
 from shardlift.model import Cluster, PlannedHop, Strategy, Task
-from shardlift.planning.guess import batches_s
+from shardlift.model.requests import UpgradeRequest
+from shardlift.planning.estimates.first_estimate import batches_s
 from shardlift.server.http_server import URL_MAX_BYTES
 from shardlift.server.web import standings
 from shardlift.server.web.forms import Form
@@ -26,10 +28,9 @@ from shardlift.server.web.views.nodes import planned
 from shardlift.server.web.views.standing import Standing, Work
 from shardlift.server.web.views.words import release
 from shardlift.server.web.visitors import Visit, Visitor, done
-from shardlift.service.path_starts import snapshot_findings
-from shardlift.service.requests import HopReport, UpgradeRequest
 from shardlift.service.service import Service
-from shardlift.service.sessions import Role
+from shardlift.service.tasks.path_starts import snapshot_findings
+from shardlift.work.checking.reports import HopReport
 
 router = APIRouter()
 

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Task, TaskKind, TaskStatus
-from shardlift.printed import command
 from shardlift.server.web.views.standing import Standing, Work
 from shardlift.server.web.views.words import NOUNS, count, joined, text
+from shardlift.text.printed import command
 
 _VERBS = {Work.APPROVAL: "approve", Work.PAUSED: "resume", Work.PAUSES: "resume", Work.FAILED: "retry"}
 

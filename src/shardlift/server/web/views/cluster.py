@@ -10,7 +10,7 @@ from shardlift.model import ClusterSettings, Node, NodeSeen, Observation, size_b
 from shardlift.planning.snapshots import LastSnapshots, last_snapshots
 from shardlift.server.web.views.standing import Standing
 from shardlift.server.web.views.words import joined, ms, text
-from shardlift.service.canary import Comparison
+from shardlift.watching.canary import Comparison
 
 _WATERMARKS = ("low", "high", "flood_stage")
 _FULL, _LINES_SHOWN = 80, 10

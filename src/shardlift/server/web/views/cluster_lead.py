@@ -11,11 +11,11 @@ from markupsafe import Markup
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import ClusterStatus, Health, Image, TaskKind, WaitKind
 from shardlift.planning.snapshots import LastSnapshots
-from shardlift.printed import command
 from shardlift.server.web.views.lead import Button, Fact, Lead, Todo, must_act, releases, users
 from shardlift.server.web.views.standing import Standing, State, Trouble, Work
 from shardlift.server.web.views.words import NOUNS, at_time, count, cut, ms, release, rich, sentence, text, when
-from shardlift.service.repairs import left_half_done
+from shardlift.service.clusters.repairs import left_half_done
+from shardlift.text.printed import command
 
 _TODO_MAX = 3
 _LOOK = "sudo journalctl --unit '*search*' --unit wazuh-indexer --unit graylog-datanode --since '1 hour ago'"

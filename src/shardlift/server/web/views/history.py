@@ -6,10 +6,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
+from shardlift.access.audit import ACCEPTED
 from shardlift.model import Policy, StepStatus, Strategy, SubStep, Task, TaskKind, TaskStatus
 from shardlift.server.web.views.standing import Standing, State
 from shardlift.server.web.views.words import NOUNS, count, joined, span, text
-from shardlift.service.audit import ACCEPTED
 from shardlift.store.audit import AuditRow
 from shardlift.store.journal import SettingChange
 

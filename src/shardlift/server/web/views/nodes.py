@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from statistics import median
 
 from shardlift.model import NodePlan, Plan, StepRow, StepStatus, SubStep, Task, TaskStatus
-from shardlift.planning.moved import bytes_left, bytes_moved
+from shardlift.planning.estimates.bytes_moved import bytes_left, bytes_moved
 from shardlift.server.web.views.plots import Axis, Curve, growth, round_up, speed
 from shardlift.server.web.views.standing import Standing, State, Work
 from shardlift.server.web.views.words import count, size, span, text, when

@@ -23,10 +23,10 @@ from shardlift.model import (
     WaitKind,
 )
 from shardlift.model.course import Course
-from shardlift.planning.eta import Eta, eta
+from shardlift.planning.estimates.eta import Eta, eta
 from shardlift.releases.packages import config_of, unit_of
 from shardlift.server.web.views.words import Names
-from shardlift.service.monitor import Reading
+from shardlift.watching.monitor import Reading
 
 _ELECTION = timedelta(seconds=30)  # while a node is away, a cluster may be without a master for a moment
 _TURNS = (SubStep.NODE_SHUTDOWN, SubStep.CLUSTER_REJOIN)

@@ -10,12 +10,11 @@ from urllib.parse import urlencode
 
 from markupsafe import Markup
 
-from shardlift.execution.log_cause import cause_in
+from shardlift.execution.nodes.log_cause import cause_in
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import StepRow, StepStatus, SubStep, Task, TaskKind, paused
 from shardlift.model.course import Served
-from shardlift.planning.moved import bytes_left, bytes_moved, bytes_per_s, evacuations
-from shardlift.printed import command
+from shardlift.planning.estimates.bytes_moved import bytes_left, bytes_moved, bytes_per_s, evacuations
 from shardlift.server.web.views.history import Deed
 from shardlift.server.web.views.lead import Button, Fact, Lead, Todo, must_act, releases, users, version
 from shardlift.server.web.views.nodes import usual_s
@@ -38,6 +37,7 @@ from shardlift.server.web.views.words import (
     text,
     when,
 )
+from shardlift.text.printed import command
 
 _VERBS = {
     TaskKind.UPGRADING: "upgrades",

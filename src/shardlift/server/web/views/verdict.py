@@ -8,13 +8,13 @@ from urllib.parse import urlencode
 
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import ALLOCATION_ENABLE, Cluster, Finding, Forecast, Plan, Severity
-from shardlift.planning.guess import batches_s, guess_s
-from shardlift.readable import folded
+from shardlift.planning.estimates.first_estimate import batches_s, guess_s
 from shardlift.server.web.views.cluster_lead import last_snapshot
 from shardlift.server.web.views.lead import Button, Fact, Lead, Todo
 from shardlift.server.web.views.standing import Standing, State
 from shardlift.server.web.views.words import about, between, count, rich, sentence, size, text
-from shardlift.service.requests import CheckReport
+from shardlift.text.readable import folded
+from shardlift.work.checking.reports import CheckReport
 
 _REQUEST = re.compile(r"`?((?:PUT|POST|DELETE) [\w%*,./?=&-]+(?: \{.*\})?)`?")
 _NOT_DEAD = "dead_node_is_down"  # a warning that the main card has

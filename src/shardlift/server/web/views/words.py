@@ -10,9 +10,9 @@ from datetime import UTC, datetime
 
 from markupsafe import Markup, escape
 
-from shardlift import readable
 from shardlift.model import Cluster, EngineKind, TaskKind
-from shardlift.printed import printable
+from shardlift.text import readable
+from shardlift.text.printed import printable
 
 ENGINES = {EngineKind.OPENSEARCH: "OpenSearch", EngineKind.ELASTICSEARCH: "Elasticsearch"}
 NOUNS = {

@@ -1,0 +1,122 @@
+"""Agencies: named profiles of a project. Each allows some actions.
+
+A project without an agency accepts every well-formed name, because CSS clients bring their own. From the first agency
+on, a request must name one that exists and allows its action.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from datetime import datetime
+from enum import StrEnum
+
+from shardlift.access.audit import note
+from shardlift.errors import ShardliftError, UsageError
+from shardlift.model import TaskKind
+from shardlift.store.keys import KeyStore
+from shardlift.system.clock import Clock
+
+_NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")
+
+
+class Action(StrEnum):
+    """What an agency can allow."""
+
+    UPGRADE = "upgrade"
+    AZ_MIGRATE = "az_migrate"
+    REPLACE = "replace"
+    RESTART = "restart"
+
+
+ACTION_OF = {
+    TaskKind.UPGRADING: Action.UPGRADE,
+    TaskKind.AZ_MIGRATION: Action.AZ_MIGRATE,
+    TaskKind.REPLACING: Action.REPLACE,
+    TaskKind.REBOOTING: Action.RESTART,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Agency:
+    name: str
+    actions: tuple[Action, ...]
+    created_at: datetime
+
+
+class AgencyNameError(UsageError):
+    """The project has agencies, and none of that name."""
+
+
+class AgencyDeniedError(ShardliftError):
+    """The agency exists, but does not allow the action."""
+
+    code = "not_permitted"
+    exit_code = 3
+
+
+class Agencies:
+    """The agencies of all projects."""
+
+    def __init__(self, store: KeyStore, clock: Clock) -> None:
+        self._store = store
+        self._clock = clock
+
+    async def create(self, project_id: str, name: str, actions: tuple[str, ...]) -> Agency:
+        """Make an agency. Raises UsageError for a wrong name or action, and for a name that exists."""
+        if not _NAME.fullmatch(name):
+            raise UsageError(
+                "an agency's name has 1 to 64 letters, digits, - or _",
+                field="name",
+                value=name,
+                remedy="choose another",
+            )
+        unknown = [action for action in actions if action not in set(Action)]
+        if unknown or not actions:
+            raise UsageError(
+                f"there is no action {unknown[0]!r}" if unknown else "an agency allows at least one action",
+                field="allow",
+                value=unknown[0] if unknown else None,
+                remedy=f"choose from {', '.join(Action)}",
+            )
+        note("agency.create", project_id=project_id, subject=name)
+        allowed = tuple(action for action in Action if action in actions)
+        made = Agency(name, allowed, self._clock.now())
+        await self._store.add_agency(project_id, name, allowed, made.created_at)
+        return made
+
+    async def list(self, project_id: str) -> tuple[Agency, ...]:
+        found = await self._store.agencies(project_id)
+        return tuple(
+            Agency(name, tuple(Action(action) for action in actions), at) for name, (actions, at) in found.items()
+        )
+
+    async def delete(self, project_id: str, name: str) -> None:
+        """Delete an agency. Its tasks go on, and can be aborted but not retried. Raises NotFoundError."""
+        note("agency.delete", project_id=project_id, subject=name)
+        await self._store.remove_agency(project_id, name)
+
+    async def permit(self, project_id: str, name: str, kind: TaskKind) -> None:
+        """Raises AgencyNameError or AgencyDeniedError unless this agency allows tasks of this kind.
+
+        While the project has no agency, every name is right, and so is none.
+        """
+        found = {agency.name: agency for agency in await self.list(project_id)}
+        if not found:
+            return
+        agency = found.get(name)
+        if agency is None:
+            raise AgencyNameError(
+                "this project has no such agency" if name else "the request names no agency",
+                field="agency",
+                value=name,
+                remedy=f"name one of: {', '.join(found)}",
+            )
+        action = ACTION_OF[kind]
+        if action not in agency.actions:
+            raise AgencyDeniedError(
+                f"agency {name} does not allow {action}",
+                field="agency",
+                value=name,
+                remedy="name an agency that does, or have one made with `shardlift agency create`",
+            )

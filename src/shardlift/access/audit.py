@@ -1,0 +1,118 @@
+"""The audit log: one record for each change that an API call or a command requests.
+
+The call or command opens an `Act`, and writes the record at its end. In between, the service notes what it changes. An
+act has ids, names and codes, but no bodies, so it never holds a secret.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import asdict, dataclass
+from datetime import timedelta
+
+from shardlift.errors import NotPermittedError
+from shardlift.model.requests import Page
+from shardlift.store.audit import AuditRow, AuditStore
+from shardlift.store.audit_chain import Verified
+from shardlift.system.clock import Clock
+
+ACCEPTED = "accepted"
+REFUSED = "refused"
+FAILED = "failed"
+SIGN_IN = "sign_in"
+
+_act: ContextVar[Act | None] = ContextVar("shardlift_act", default=None)
+
+
+@dataclass(slots=True)
+class Act:
+    """One call or command while it runs. `actor`: an access key, or `user:NAME` for the command line.
+
+    `administrator`: whether the caller has proven these rights. It is no part of the record.
+    """
+
+    door: str
+    actor: str = ""
+    address: str = ""
+    request_id: str = ""
+    project_id: str = ""
+    action: str = ""
+    cluster_id: str = ""
+    task_id: str = ""
+    subject: str = ""
+    administrator: bool = False
+
+
+@contextmanager
+def acting(act: Act) -> Iterator[Act]:
+    """Send all notes to `act` while the context is open."""
+    token = _act.set(act)
+    try:
+        yield act
+    finally:
+        _act.reset(token)
+
+
+def current_act() -> Act | None:
+    return _act.get()
+
+
+def require_administrator(what: str) -> None:
+    """Raise NotPermittedError unless the caller is one. Work without a caller goes on: somebody has allowed it."""
+    act = _act.get()
+    if act is not None and not act.administrator:
+        raise NotPermittedError(f"only an administrator may {what}", remedy="ask one, or use an administrator's key")
+
+
+def note(
+    action: str,
+    *,
+    project_id: str | None = None,
+    cluster_id: str | None = None,
+    task_id: str | None = None,
+    subject: str | None = None,
+) -> None:
+    """Note what the current call or command changes. Without one, this does nothing."""
+    act = _act.get()
+    if act is None:
+        return
+    act.action = action
+    act.project_id = project_id or act.project_id
+    act.cluster_id = cluster_id or act.cluster_id
+    act.task_id = task_id or act.task_id
+    act.subject = subject or act.subject
+
+
+class Audit:
+    """The log of all projects."""
+
+    def __init__(self, store: AuditStore, clock: Clock, *, records_max: int, days: int) -> None:
+        self._store = store
+        self._clock = clock
+        self._records_max = records_max
+        self._age = timedelta(days=days)
+
+    async def record(self, act: Act, outcome: str, code: str = "") -> None:
+        """Write the record. Now and then, the same transaction removes old and surplus records."""
+        now = self._clock.now()
+        signin = act.action == SIGN_IN
+        said = {name: value for name, value in asdict(act).items() if name != "administrator"}
+        row = AuditRow(id=0, at=now, signin=signin, outcome=outcome, code=code, **said)
+        await self._store.add(row, records_max=self._records_max, before=now - self._age)
+
+    async def list(
+        self, project_id: str | None = None, *, start: int = 1, limit: int = 100, task_id: str | None = None
+    ) -> Page[AuditRow]:
+        """Return records, newest first: those of one project, or all, with refused sign-ins of unknown keys."""
+        total, rows = await self._store.list(project_id, start, limit, task_id)
+        return Page(total, rows)
+
+    async def verify(self) -> Verified:
+        """Compare the records of all projects with their digests."""
+        return await self._store.verify()
+
+    async def prune(self) -> None:
+        """Remove records that are too old, and the oldest of each project and kind beyond the limit."""
+        await self._store.prune(self._records_max, self._clock.now() - self._age)

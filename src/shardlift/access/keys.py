@@ -1,0 +1,233 @@
+"""Access keys: making, listing, rotating and revoking them, and finding the key of a request."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import secrets
+import uuid
+from collections.abc import Callable
+from dataclasses import replace
+from datetime import datetime, timedelta
+from typing import Generic, TypeVar
+
+import structlog
+
+from shardlift.access.audit import note
+from shardlift.errors import ShardliftError, UsageError
+from shardlift.model.requests import Credentials
+from shardlift.store.encryption import EncryptionError
+from shardlift.store.keys import Key, KeyRow, KeyStore, NewSecrets
+from shardlift.system.cache import Cache
+from shardlift.system.clock import Clock
+
+OVERLAP_MAX_S = 30 * 24 * 3600
+OVERLAP_DEFAULT_S = 24 * 3600
+_NAME_MAX = 64
+_CACHED_MAX = 1024
+_CACHED_S = 300.0
+_USED_EVERY = timedelta(minutes=1)
+
+_log = structlog.get_logger(__name__)
+T = TypeVar("T")
+
+
+class _Cache(Generic[T]):
+    """Keeps what was read until any process commits to the database, and for 300 s at most.
+
+    So a revoked key ends as fast as without a cache. Between two commits, a request needs no transaction and no
+    decryption.
+    """
+
+    def __init__(self) -> None:
+        self._kept: Cache[str, tuple[T, int, float]] = Cache(_CACHED_MAX)
+
+    def get(self, name: str, mark: int, now_s: float) -> T | None:
+        value, at_mark, until_s = self._kept.get(name) or (None, mark, now_s)
+        return value if mark == at_mark and now_s < until_s else None
+
+    def put(self, name: str, value: T, mark: int, now_s: float) -> None:
+        self._kept.put(name, (value, mark, now_s + _CACHED_S))
+
+
+class Keys:
+    """The keys of all projects."""
+
+    def __init__(self, store: KeyStore, clock: Clock) -> None:
+        self._store = store
+        self._clock = clock
+        self._found: _Cache[Key] = _Cache()
+        self._tokens: _Cache[tuple[Key, datetime | None]] = _Cache()
+        self._used: Cache[str, float] = Cache(_CACHED_MAX)
+        self._writing: set[asyncio.Task[None]] = set()
+
+    async def check(self) -> int:
+        """Check that the master key opens every secret, and return how many there are. A server does so at its start.
+
+        Raises EncryptionError with a remedy.
+        """
+        await self._store.forget_expired(self._clock.now())
+        return await self._store.check()
+
+    async def create_project(self, name: str) -> Credentials:
+        """Make a project with its first key, or neither."""
+        project_id, new = uuid.uuid4().hex, _new_secrets()
+        note("project.create", project_id=project_id, subject=name)
+        await self._store.add(project_id, new, "", self._clock.now(), project_name=name)
+        return _credentials(project_id, name, new)
+
+    async def create_first_project(self, name: str, stage: Callable[[Credentials], None]) -> None:
+        """Make a project with its first key, unless there is any project.
+
+        `stage` gets the credentials within the transaction, before it commits.
+        """
+        project_id, new = uuid.uuid4().hex, _new_secrets()
+        made = _credentials(project_id, name, new)
+        if await self._store.add_first(project_id, name, new, self._clock.now(), lambda: stage(made)):
+            note("project.create", project_id=project_id, subject=name)
+
+    async def create(
+        self, project_id: str, name: str = "", *, administrator: bool = False, viewer: bool = False
+    ) -> Credentials:
+        """Make one more key of a project. Only this answer has its secrets. `viewer`: it may only look."""
+        if administrator and viewer:
+            raise UsageError(
+                "a key that may only look cannot be an administrator's",
+                field="viewer",
+                value=viewer,
+                remedy="leave out `viewer` or `administrator`",
+            )
+        if len(name) > _NAME_MAX or not name.isprintable():
+            raise UsageError(
+                f"a key's name has at most {_NAME_MAX} printable characters",
+                field="name",
+                value=name,
+                remedy="choose another",
+            )
+        return await self._add(project_id, _new_secrets(), name, administrator=administrator, viewer=viewer)
+
+    async def add(self, project_id: str, ak: str, sk: str, token: str) -> Credentials:
+        """Add a key with these secrets. Only for emulators and tests, whose keys everybody may know."""
+        return await self._add(project_id, NewSecrets(ak, sk, token), "")
+
+    async def _add(
+        self, project_id: str, new: NewSecrets, name: str, *, administrator: bool = False, viewer: bool = False
+    ) -> Credentials:
+        note("key.create", project_id=project_id, subject=new.ak)
+        now = self._clock.now()
+        project = await self._store.add(project_id, new, name, now, administrator=administrator, viewer=viewer)
+        return _credentials(project_id, project, new)
+
+    async def list(self, project_id: str | None = None) -> tuple[KeyRow, ...]:
+        """Return the keys without secrets, oldest first."""
+        now = self._clock.now()
+        return tuple(_without_past(row, now) for row in await self._store.list(project_id))
+
+    async def rotate(self, ak: str, overlap_s: int = OVERLAP_DEFAULT_S, project_id: str | None = None) -> Credentials:
+        """Give a key new secrets. The old ones count for `overlap_s` more seconds, at most 30 days."""
+        if not 0 <= overlap_s <= OVERLAP_MAX_S:
+            raise UsageError(
+                f"the old secret can count for 0 to {OVERLAP_MAX_S} more seconds",
+                field="overlap_s",
+                value=overlap_s,
+                remedy="give less, and rotate when you can bring the new secret to its users within that time",
+            )
+        fresh = _new_secrets()
+        new = NewSecrets(ak, fresh.sk, fresh.token)
+        note("key.rotate", project_id=project_id or await self._store.owner(ak), subject=ak)
+        now = self._clock.now()
+        row = await self._store.rotate(new, now + timedelta(seconds=overlap_s), now, project_id)
+        return _credentials(row.project_id, row.project, new)
+
+    async def revoke(self, ak: str, project_id: str | None = None, *, last: bool = False) -> KeyRow:
+        """Revoke a key at once. Raises UsageError for the last key of a project unless `last` is set."""
+        note("key.revoke", project_id=project_id or await self._store.owner(ak), subject=ak)
+        return await self._store.revoke(ak, project_id, last=last)
+
+    async def rotate_master(self) -> tuple[str, str, int]:
+        """Make a new master key and encrypt every secret with it. Return (old id, new id, number of keys).
+
+        A running server finds the new key by itself.
+        """
+        note("masterkey.rotate")
+        encryption = self._store.encryption
+        await self._store.prepare()
+        # Do not wait for the lock: its holder may be another request of this server, which could not go on meanwhile.
+        with encryption.lock(timeout_s=0):
+            old, new = encryption.begin_rotation()
+            count = await self._store.reencrypt()
+            encryption.end_rotation()
+        self._found = _Cache()
+        await self._store.database.purge()
+        return old, new, count
+
+    def master_ids(self) -> tuple[str, ...]:
+        """Ids of the master keys in the file, the one that encrypts first."""
+        return self._store.encryption.key_ids()
+
+    # finding the key of a request
+
+    async def find(self, ak: str, *, fresh: bool = False) -> Key | None:
+        """Return the key with its secrets. `fresh`: read the database even if the cache has the key.
+
+        Returns None for a key whose secret does not open, and logs an error.
+        """
+        mark, now_s = self._store.database.mark(), self._clock.elapsed_s()
+        known = None if fresh else self._found.get(ak, mark, now_s)
+        if known is None:
+            try:
+                known = await self._store.find(ak)
+            except EncryptionError as error:
+                _log.error("key_unusable", ak=ak, error=error.message, remedy=error.remedy)
+            if known is None:
+                return None
+            self._found.put(ak, known, mark, now_s)
+        return known
+
+    async def find_token(self, token: str) -> Key | None:
+        """The key that a token belongs to, without its secret."""
+        digest = hashlib.sha256(token.encode()).hexdigest()
+        mark, now_s, now = self._store.database.mark(), self._clock.elapsed_s(), self._clock.now()
+        known = self._tokens.get(digest, mark, now_s)
+        if known is None:
+            known = await self._store.find_token(token, now)
+            if known is None:
+                return None
+            self._tokens.put(digest, known, mark, now_s)
+        key, until = known
+        return key if until is None or now < until else None
+
+    def used(self, ak: str) -> None:
+        """Note the use of a key, at most once a minute. The request does not wait for this."""
+        now_s = self._clock.elapsed_s()
+        noted_s = self._used.get(ak)
+        if noted_s is not None and now_s - noted_s < _USED_EVERY.total_seconds():
+            return
+        self._used.put(ak, now_s)
+        writing = asyncio.create_task(self._write_used(ak))
+        self._writing.add(writing)
+        writing.add_done_callback(self._writing.discard)
+
+    async def flush(self) -> None:
+        """Wait until all uses are written."""
+        await asyncio.gather(*self._writing)
+
+    async def _write_used(self, ak: str) -> None:
+        try:
+            await self._store.used(ak, self._clock.now(), _USED_EVERY)
+        except ShardliftError as error:
+            # Only `last_used_at` is late; no request fails for it.
+            _log.warning("last_use_not_noted", error=error.message)
+
+
+def _new_secrets() -> NewSecrets:
+    return NewSecrets(secrets.token_hex(10).upper(), secrets.token_hex(20), secrets.token_urlsafe(32))
+
+
+def _credentials(project_id: str, project: str, new: NewSecrets) -> Credentials:
+    return Credentials(url="", project_id=project_id, project=project, ak=new.ak, sk=new.sk, token=new.token)
+
+
+def _without_past(row: KeyRow, now: datetime) -> KeyRow:
+    over = row.previous_until is not None and row.previous_until <= now
+    return replace(row, previous_until=None) if over else row

@@ -1,0 +1,194 @@
+"""Who is signed in to the page, and with which rights."""
+
+from __future__ import annotations
+
+import secrets
+from collections import defaultdict
+from collections.abc import Collection
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
+from enum import IntEnum
+
+from shardlift.access.audit import note
+from shardlift.errors import NotFoundError, UsageError
+from shardlift.store.keys import token_digest
+from shardlift.store.sessions import SessionRow, SessionStore, Whose
+from shardlift.system.clock import Clock
+
+LINK_S = 600
+SHARE_S = 7 * 86_400
+OWNER = "owner"  # the account of whoever can read the home
+_SESSION_S = 12 * 3600
+_RENEW_S = 3600
+_OF_GUESTS = ("share", "wall", "guest", "screen")
+_SESSIONS = {"link": "session", "share": "guest", "wall": "screen"}  # by the kind of their link
+_ROWS_OF_ONE, _ROWS_OF_LINK = 1000, 500
+_GUEST_OF = "guest of "
+_PERSON_MAX, _NAME_MAX, _OF_KEY = 64, 40, 8  # a guest's name has room for the maker's name and the start of the key
+
+
+class Role(IntEnum):
+    """What a person may do on the page. Each role includes those before it."""
+
+    VIEWER = 1
+    OPERATOR = 2
+    ADMINISTRATOR = 3
+    OWNER = 4
+
+
+@dataclass(frozen=True, slots=True)
+class Person:
+    """Somebody who is signed in. `project_id`: whose clusters they see, None for all. See SessionRow for the rest."""
+
+    name: str
+    role: Role
+    project_id: str | None
+    key: str = ""
+    ak: str = ""
+    account: str = ""
+    is_guest: bool = field(default=False, compare=False)
+
+    @property
+    def guest(self) -> Person:
+        """Return who comes with a link that this person has shared."""
+        return replace(self, name=f"{_GUEST_OF}{self.name}"[:_PERSON_MAX], role=Role.VIEWER, is_guest=True)
+
+    @property
+    def maker(self) -> str:
+        """Return whose sign-in this is: that of a key or an account. Callers choose the name, so it comes last."""
+        return self.ak or self.account or f"{self.project_id} {self.name.removeprefix(_GUEST_OF)}"
+
+    @property
+    def counted(self) -> str:
+        """Return under which name limits count the person. Guests cannot use up those of the link's maker."""
+        return f"{'guests' if self.is_guest else 'page'} of {self.maker}"
+
+    @property
+    def ends_all_links(self) -> bool:
+        """Return whether the person sees and ends the links of others. No key does; it can only revoke theirs."""
+        return self.role >= Role.ADMINISTRATOR and not self.key
+
+
+def with_key(name: str, ak: str, name_max: int = _NAME_MAX) -> str:
+    """Return the name for the page and the audit log. The caller has chosen it, so it ends with their key, if any."""
+    key = f" (key {ak[:_OF_KEY]})"
+    return f"{name.removesuffix(key)[:name_max]}{key}" if ak else name
+
+
+@dataclass(frozen=True, slots=True)
+class SharedLink:
+    """A link, or what is left of it. `until`: None once it opens no more. `guests`: how many are signed in with it."""
+
+    id: str
+    by: str
+    wall: bool
+    until: datetime | None
+    guests: int
+
+
+@dataclass(frozen=True, slots=True)
+class Opened:
+    """A new session. `lasts`: it is that of a wall, so it shall outlive the browser."""
+
+    token: str
+    lasts: bool
+
+
+class Sessions:
+    """Sessions and links. Only their digests are stored, so nobody can read a token from the database."""
+
+    def __init__(self, store: SessionStore, clock: Clock) -> None:
+        self._store = store
+        self._clock = clock
+
+    async def link(self, person: Person, *, shared: bool = False, wall: bool = False) -> str:
+        """Return the token of a link that signs a person in: once within ten minutes, or `shared`, for a week.
+
+        Everybody who has a shared link can use it, so it only lets them look. `wall`: its sessions last while they are
+        in use, and a week longer.
+        """
+        if shared and person.role is not Role.VIEWER:
+            raise UsageError("a shared link is only for looking", remedy="share it for the role viewer")
+        note("page.share" if shared else "page.link", subject=person.name)
+        kind = ("wall" if wall else "share") if shared else "link"
+        return await self._add(person, kind, SHARE_S if shared else LINK_S)
+
+    async def behind(self, link: str) -> Person | None:
+        """Return as whom the link signs in, if it works."""
+        row = await self._store.find(token_digest(link), self._clock.now())
+        return _person(row) if row is not None and row.kind in _SESSIONS else None
+
+    async def open(self, link: str) -> Opened:
+        """Return a new session for this link. Raises NotFoundError if the link no longer works."""
+        digest = token_digest(link)
+        row = await self._store.find(digest, self._clock.now())
+        works = row is not None and row.kind in _SESSIONS and (row.kind != "link" or await self._store.remove(digest))
+        if row is None or not works:
+            raise NotFoundError(
+                "this link does not work any more", remedy="run `shardlift open` for a new one, or ask who sent it"
+            )
+        left_s = (row.until - self._clock.now()).total_seconds()
+        valid_s = {"link": _SESSION_S, "share": min(_SESSION_S, left_s), "wall": SHARE_S}[row.kind]
+        token = await self._add(_person(row), _SESSIONS[row.kind], valid_s, "" if row.kind == "link" else digest)
+        return Opened(token, lasts=row.kind == "wall")
+
+    async def begin(self, person: Person) -> str:
+        """Return the token of a new session."""
+        return await self._add(person, "session", _SESSION_S)
+
+    async def find(self, token: str) -> Person | None:
+        """Return who is signed in with this token."""
+        return (await self.find_all([token])).get(token)
+
+    async def find_all(self, tokens: Collection[str]) -> dict[str, Person]:
+        """Return who is signed in, by their token. The session of a wall lasts a week from now."""
+        now, given = self._clock.now(), {token_digest(token): token for token in tokens}
+        rows = [row for row in await self._store.find_all(given, now) if row.kind in _SESSIONS.values()]
+        for row in rows:
+            if row.kind == "screen" and (row.until - now).total_seconds() < SHARE_S - _RENEW_S:
+                await self._store.prolong(row.token_sha256, now + timedelta(seconds=SHARE_S))
+        return {given[row.token_sha256]: _person(row) for row in rows}
+
+    async def shared(self, person: Person) -> list[SharedLink]:
+        """Return the links that the person can end, the newest first."""
+        now, by_link = self._clock.now(), defaultdict(list)
+        for row in await self._store.of_kinds(_OF_GUESTS, _makers(person), now):
+            by_link[row.link_sha256 or row.token_sha256].append(row)
+        links = [_shared(digest, rows) for digest, rows in by_link.items()]
+        return sorted(links, key=lambda one: one.until or now, reverse=True)
+
+    async def end_shared(self, person: Person, link_id: str | None = None) -> None:
+        """End this one of the links that the person can end, or all of them, and their sessions."""
+        note("page.unshare", subject=person.name)
+        if link_id is not None and all(one.id != link_id for one in await self.shared(person)):
+            raise NotFoundError("you have no such shared link", remedy="it may have ended already")
+        await self._store.remove_all(_OF_GUESTS, _makers(person), link_id)
+
+    async def end(self, token: str) -> None:
+        await self._store.remove(token_digest(token))
+
+    async def _add(self, person: Person, kind: str, valid_s: float, link_sha256: str = "") -> str:
+        token, now = secrets.token_urlsafe(32), self._clock.now()
+        until = now + timedelta(seconds=valid_s)
+        name = person.name[:_PERSON_MAX]
+        row = SessionRow(token_digest(token), kind, person.project_id, int(person.role), name, person.key, until)
+        row = replace(row, account=person.account, link_sha256=link_sha256)
+        await self._store.add(row, now, most_of_one=_ROWS_OF_ONE, most_of_link=_ROWS_OF_LINK)
+        return token
+
+
+def _person(row: SessionRow) -> Person:
+    name = with_key(row.person, row.ak, len(_GUEST_OF) + _NAME_MAX)  # older versions have stored names without it
+    # 5a164b9 gives its guests the kind `session`.
+    is_guest = row.kind in _OF_GUESTS or (row.role == Role.VIEWER and row.person.startswith(_GUEST_OF))
+    return Person(name, Role(row.role), row.project_id, row.key_sha256, row.ak, row.account, is_guest)
+
+
+def _makers(person: Person) -> Whose | None:
+    return None if person.ends_all_links else Whose(person.key, person.account, person.guest.name)
+
+
+def _shared(digest: str, rows: list[SessionRow]) -> SharedLink:
+    link = next((row for row in rows if row.kind in _SESSIONS), None)
+    by, wall = _person(rows[0]).name.removeprefix(_GUEST_OF), rows[0].kind in {"wall", "screen"}
+    return SharedLink(digest, by, wall, link.until if link else None, len(rows) - (link is not None))

@@ -1,0 +1,1 @@
+"""What each server and worker does without a request: its loops, and what it sends outside."""

@@ -1,0 +1,90 @@
+"""Messages to any service that Apprise knows, such as Telegram, Teams or PagerDuty."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+import structlog
+
+from shardlift.config.reading import content_of, text_of
+from shardlift.errors import UsageError
+
+if TYPE_CHECKING:  # an extra, which most homes do not need
+    from apprise import Apprise
+
+_FIELD = "SHARDLIFT_NOTIFY_APPRISE"
+_TIMEOUT_S = 60.0
+_TYPES = {"started": "info", "finished": "success", "failed": "failure"}
+
+_log = structlog.get_logger(__name__)
+
+
+def open_receivers(setting: str) -> tuple[Apprise, ...]:
+    """Return a receiver for each Apprise URL in the setting, or in the file that it names.
+
+    Raises UsageError. No error has a URL, because they contain secrets.
+    """
+    try:
+        from apprise import Apprise  # noqa: PLC0415 - as above
+    except ImportError:
+        raise UsageError(
+            f"{_FIELD} is set, but Apprise is missing",
+            field=_FIELD,
+            remedy="install Shardlift with the extra `apprise`; `shardlift docs production` shows how",
+        ) from None
+    logging.getLogger("apprise").propagate = False  # it logs URLs
+    receivers = []
+    for number, url in enumerate(_urls(setting), 1):
+        receiver = Apprise()
+        if not receiver.add(url):
+            raise UsageError(
+                f"Apprise does not understand URL {number} of {_FIELD}",
+                field=_FIELD,
+                value=f"{url.partition('://')[0]}://...",
+                remedy="correct it; Apprise's documentation has the URL of each service",
+            )
+        receivers.append(receiver)
+    return tuple(receivers)
+
+
+def _urls(setting: str) -> list[str]:
+    if "://" in setting:
+        return [setting]
+    try:
+        lines = [line.strip() for line in text_of(content_of(setting, _FIELD), "#").splitlines()]
+    except ValueError as error:
+        raise UsageError(
+            f"the file of {_FIELD} cannot be read: {error}",
+            field=_FIELD,
+            value=setting,
+            remedy="name an Apprise URL, or a file with one on each line",
+        ) from None
+    urls = [line for line in lines if line and not line.startswith("#")]
+    if not urls:
+        raise UsageError(
+            f"the file of {_FIELD} has no URL", field=_FIELD, value=setting, remedy="write an Apprise URL on each line"
+        )
+    return urls
+
+
+async def send(receivers: tuple[Apprise, ...], content: Mapping[str, Any]) -> None:
+    """Send the message to all receivers at once. Raises ConnectionError if none of them accepts it.
+
+    If one accepts it, the others do not get it again. Otherwise the first would get it again, too.
+    """
+    title, kind = f"Shardlift: {content['cluster']}: {content['event']}", _TYPES.get(content["event"], "warning")
+    # The thread ends by itself: Apprise gives each request a few seconds.
+    calls = [
+        asyncio.to_thread(one.notify, content["text"], title=title, notify_type=kind, body_format="text")
+        for one in receivers
+    ]
+    async with asyncio.timeout(_TIMEOUT_S):
+        accepted = await asyncio.gather(*calls)
+    refused = [str(one[0].service_name) for one, done in zip(receivers, accepted, strict=True) if not done]
+    if len(refused) == len(receivers):
+        raise ConnectionError(f"no service has accepted it: {', '.join(refused)}")
+    if refused:
+        _log.warning("notice_not_sent", channel="apprise", error=f"not accepted by {', '.join(refused)}")

@@ -1,0 +1,158 @@
+"""Sends each record of the audit log to a file, a syslog server and a URL, if the settings name them.
+
+Requests never wait for this. The database has the records and how far each channel is, so a restart loses nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import stat
+from collections import Counter
+from contextlib import suppress
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import httpx
+import structlog
+
+from shardlift.background.notices import post_signed
+from shardlift.config.home import PRIVATE_FILE
+from shardlift.errors import ShardliftError
+from shardlift.service.service import Service
+from shardlift.store.audit import AuditRow
+from shardlift.store.audit_chain import line_of
+from shardlift.store.audit_export import AuditExportStore, Batch
+from shardlift.text.printed import command
+
+_LOOK_S = 1.0
+_PAUSE_S, _PAUSE_MAX_S = 5, 300
+_TIMEOUT_S = 10.0
+_CLOSING_S = 2.0
+_SYSLOG_PORT = 514
+_PRIORITY = 10 * 8 + 5  # facility authpriv, severity notice
+_OTHERS_WRITE = stat.S_IWGRP | stat.S_IWOTH
+
+_log = structlog.get_logger(__name__)
+
+
+class AuditExport:
+    """Sends the records of the log in their order. If a receiver does not accept them, it gets them again later."""
+
+    def __init__(self, service: Service) -> None:
+        self._clock = service.clock
+        self._settings = service.settings
+        self._store = AuditExportStore(service.store.database)
+        self._failures = Counter[str]()
+        places = {
+            "file": self._settings.audit_file,
+            "syslog": self._settings.audit_syslog,
+            "url": self._settings.audit_url,
+        }
+        self.channels = tuple(name for name, place in places.items() if place)
+
+    async def begin(self) -> None:
+        """Export all records from now on. Call this before the first request."""
+        for channel in self.channels:
+            await self._store.begin(channel, self._clock.now())
+
+    async def run(self) -> None:
+        """Work until someone cancels this. No channel waits for another one."""
+        await asyncio.gather(*map(self._follow, self.channels))
+
+    async def _follow(self, channel: str) -> None:
+        while True:
+            try:
+                sent = await self.send(channel)
+            except ShardliftError as error:
+                _log.warning("audit_export_delayed", channel=channel, error=error.message)
+                sent = False
+            if not sent:
+                await self._clock.sleep(_LOOK_S)
+
+    async def send(self, channel: str) -> bool:
+        """Send the next records, if it is this process's turn. Return whether they have arrived."""
+        batch = await self._store.claim(channel, self._clock.now())
+        if batch is None:
+            return False
+        try:
+            await self._deliver(batch)
+        except (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError) as error:
+            pause = timedelta(seconds=min(_PAUSE_S * 2 ** self._failures[channel], _PAUSE_MAX_S))
+            self._failures[channel] += 1
+            _log.warning("audit_export_delayed", channel=channel, error=str(error)[:200] or type(error).__name__)
+            await self._store.finish(batch, batch.after_id, self._clock.now() + pause)
+            return False
+        self._failures[channel] = 0
+        newest = batch.records[-1].id
+        if lost := newest - batch.after_id - len(batch.records):
+            _log.error(
+                "audit_records_not_exported", channel=channel, records=lost, reason="the log had reached its limits"
+            )
+        await self._store.finish(batch, newest, self._clock.now())
+        return True
+
+    async def _deliver(self, batch: Batch) -> None:
+        text = "".join(f"{line_of(row.as_dict())}\n" for row in batch.records).encode()
+        if batch.channel == "file":
+            await asyncio.to_thread(_append, Path(self._settings.audit_file), text)
+        elif batch.channel == "syslog":
+            await asyncio.to_thread(_to_syslog, self._settings.audit_syslog, batch.records)
+        else:
+            await post_signed(self._settings, self._settings.audit_url, text, "application/x-ndjson")
+
+
+def _append(path: Path, text: bytes) -> None:
+    """Append the lines to the file. Opens it each time, because log rotation may have moved it.
+
+    Raises OSError if other users could have put a link or a FIFO there.
+    """
+    flags = os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+    folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | flags)
+    try:
+        found = os.fstat(folder)
+        if found.st_uid not in {0, os.geteuid()}:
+            raise PermissionError(f"other users can write to {path.parent}, because one owns it: name another folder")
+        if found.st_mode & _OTHERS_WRITE:
+            close = command("chmod go-w {}", path.parent)
+            raise PermissionError(f"other users can write to {path.parent}: run `{close}`, or name another folder")
+        file = os.open(path.name, os.O_RDWR | os.O_APPEND | os.O_CREAT | flags, PRIVATE_FILE, dir_fd=folder)
+    finally:
+        os.close(folder)
+    with os.fdopen(file, "ab") as sink:
+        size = os.fstat(file).st_size
+        if size and os.pread(file, 1, size - 1) != b"\n":  # the disk was full, or the machine has crashed
+            sink.write(b"\n")
+        sink.write(text)
+        sink.flush()
+        os.fsync(file)
+
+
+def _to_syslog(address: str, records: tuple[AuditRow, ...]) -> None:
+    """Send one message of RFC 5424 for each record. TCP uses the framing of RFC 6587, which counts bytes."""
+    to, host = urlsplit(address), socket.gethostname()
+    messages = [
+        f"<{_PRIORITY}>1 {row.as_dict()['at']} {host} shardlift - audit - {line_of(row.as_dict())}".encode()
+        for row in records
+    ]
+    if to.scheme == "tcp":
+        with socket.create_connection((to.hostname, to.port or _SYSLOG_PORT), _TIMEOUT_S) as stream:
+            stream.sendall(b"".join(b"%d %s" % (len(one), one) for one in messages))
+            # A server that has read everything closes the connection. One that has ended resets it.
+            stream.shutdown(socket.SHUT_WR)
+            stream.settimeout(_CLOSING_S)
+            with suppress(TimeoutError):
+                stream.recv(1)
+        return
+    place: Any = to.path
+    family = socket.AF_UNIX
+    if to.scheme == "udp":
+        family, *_, place = socket.getaddrinfo(to.hostname, to.port or _SYSLOG_PORT, type=socket.SOCK_DGRAM)[0]
+    with socket.socket(family, socket.SOCK_DGRAM) as sender:
+        sender.settimeout(_TIMEOUT_S)
+        sender.connect(place)
+        for one in messages:
+            sender.send(one)

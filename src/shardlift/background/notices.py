@@ -1,0 +1,228 @@
+"""Messages to people outside: a task has started, waits for you, has stalled, has failed, or is done."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import hmac
+import json
+import smtplib
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from datetime import datetime, timedelta
+from email.message import EmailMessage
+from functools import partial
+from typing import Any
+from urllib.parse import unquote, urlsplit
+
+import httpx
+import structlog
+
+from shardlift.background.apprise_channel import open_receivers, send
+from shardlift.background.traces import send_trace, traces_wanted
+from shardlift.config.reading import content_of, text_of
+from shardlift.config.settings import Settings
+from shardlift.errors import NotFoundError, ShardliftError
+from shardlift.model import Cluster, StepStatus, Task, TaskStatus, WaitKind
+from shardlift.model.wait import FOR_PEOPLE
+from shardlift.service.service import Service
+from shardlift.store.notices import NoticeRow, NoticeStore
+from shardlift.system.tls import client_context
+from shardlift.text.printed import command, printable
+
+_LOOK_S = 15.0
+_STALLED = timedelta(minutes=30)
+_NEWS = timedelta(hours=1)  # nobody wants messages about last year's tasks after switching them on
+_PAUSE_S, _PAUSE_MAX_S = 10, 3600
+_TRY_FOR = timedelta(days=1)
+_KEPT = timedelta(days=90)
+_TIMEOUT_S = 20.0
+_ENDS = {"failed", "finished"}
+_SENTENCES = {
+    "started": "Shardlift has started to work on {cluster}: {done} of {total} nodes are done.",
+    "waits": "{cluster} waits for you: {reason}.",
+    "stalled": "Nothing has moved on {cluster} for half an hour, {done} of {total} nodes are done.",
+    "failed": "The task of {cluster} has failed: {reason}.",
+    "finished": "Shardlift has finished its work on {cluster}: {done} of {total} nodes are done.",
+}
+
+_log = structlog.get_logger(__name__)
+
+
+def events_of(task: Task, now: datetime) -> Iterator[tuple[str, str]]:
+    """Yield what people should know about the task: the kind, and a name that is unique for the task."""
+    if task.status is TaskStatus.RUNNING:
+        waits = task.waits
+        if waits is None or waits.kind is not WaitKind.QUEUE:
+            yield "started", "started"
+        if waits is not None and waits.kind in FOR_PEOPLE:
+            yield "waits", f"waits-{waits.kind}-{len(task.completed)}-{task.execute_times}"
+        elif _at_work(task) and now - task.moved_at >= _STALLED and (waits is None or waits.kind is WaitKind.OTHER):
+            yield "stalled", f"stalled-{task.moved_at.timestamp():.0f}"
+    elif task.status is TaskStatus.FAILED and not task.aborting:
+        yield "failed", f"failed-{task.execute_times}"
+    else:
+        yield "finished", "finished"
+
+
+def _at_work(task: Task) -> bool:
+    """Whether something should move. After a long pause or a retry, the next sub-step has not begun yet."""
+    rows = [row for row in task.steps if row.begin is not None]
+    return not rows or any(row.status is StepStatus.RUNNING for row in rows)
+
+
+def message(kind: str, task: Task, cluster: Cluster) -> dict[str, Any]:
+    """Return the content of a message. Receivers can rely on all fields but `text`."""
+    waits = task.waits
+    reason = (task.fail_message or "unknown cause") if kind == "failed" else (waits.reason if waits else "")
+    names = {
+        "cluster": cluster.name,
+        "done": len(task.completed),
+        "total": len(task.total),
+        "reason": printable(reason.rstrip(".")),
+    }
+    return {
+        "event": kind,
+        "cluster": cluster.name,
+        "task_id": task.id,
+        "kind": str(task.kind),
+        "status": str(task.status),
+        "nodes_completed": len(task.completed),
+        "nodes_total": len(task.total),
+        "text": _SENTENCES[kind].format_map(names),
+    }
+
+
+class Notices:
+    """Finds events and sends their messages. A message that does not arrive is sent again for a day."""
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._settings = service.settings
+        self._store = NoticeStore(service.store.database)
+        settings = service.settings
+        self._receivers = open_receivers(settings.notify_apprise) if settings.notify_apprise else ()
+        places = {
+            "url": settings.notify_url,
+            "mail": settings.notify_mail,
+            "apprise": self._receivers,
+            "traces": traces_wanted(),
+        }
+        self.channels = tuple(name for name, place in places.items() if place)
+
+    async def run(self) -> None:
+        """Work until someone cancels this. Does nothing without a channel."""
+        if not self.channels:
+            return
+        while True:
+            try:
+                await self.look()
+                await self.send()
+            except ShardliftError as error:
+                _log.warning("notices_delayed", error=error.message)
+            await self._service.clock.sleep(_LOOK_S)
+
+    async def look(self) -> None:
+        """Write a message for each new event."""
+        now = self._service.clock.now()
+        fresh = await self._service.recent_tasks(now - _NEWS)
+        if not fresh:
+            return
+        known = await self._store.known([task.id for task in fresh])
+        news = [(task, *one) for task in fresh for one in events_of(task, now) if (task.id, one[1]) not in known]
+        clusters = {one.id: one for one in (await self._service.clusters()).items} if news else {}
+        rows = [
+            NoticeRow(task.id, event, channel, message(kind, task, clusters[task.cluster_id]), now, next_at=now)
+            for task, kind, event in news
+            if task.cluster_id in clusters
+            for channel in self.channels
+            if channel != "traces" or kind in _ENDS
+        ]
+        if rows:
+            await self._store.add(rows)
+            await self._store.forget(now - _KEPT)
+
+    async def send(self) -> None:
+        """Send all messages that are due. The channels do not wait for each other."""
+        await asyncio.gather(*map(self._send_to, self.channels))
+
+    async def _send_to(self, channel: str) -> None:
+        """Send the messages of one channel, oldest first. After a failure, the others wait for the next round."""
+        for row in await self._store.due(self._service.clock.now(), channel):
+            try:
+                await self._deliver(row)
+            except Exception as error:  # noqa: BLE001  (whatever is wrong with one message, the next ones must go out)
+                reason = str(error)[:200] or type(error).__name__
+                _log.warning("notice_not_sent", channel=row.channel, event_name=row.event, error=reason)
+                await self._store.tried(row, self._again(row))
+                return
+            await self._store.tried(row, None)
+
+    async def _deliver(self, row: NoticeRow) -> None:
+        if row.channel == "url":
+            await _post(self._settings, row.content, f"{row.task_id}:{row.event}")
+        elif row.channel == "apprise":
+            await send(self._receivers, row.content)
+        elif row.channel == "traces":
+            await self._send_trace(row)
+        else:
+            await asyncio.to_thread(_mail, self._settings, row.content)
+
+    async def _send_trace(self, row: NoticeRow) -> None:
+        with suppress(NotFoundError):  # someone has deleted the cluster
+            task = await self._service.task(row.task_id)
+            await asyncio.to_thread(send_trace, task, row.content["cluster"])
+
+    def _again(self, row: NoticeRow) -> datetime | None:
+        now = self._service.clock.now()
+        pause_s = min(_PAUSE_S * 2**row.attempts, _PAUSE_MAX_S)
+        return now + timedelta(seconds=pause_s) if now - row.created_at < _TRY_FOR else None
+
+
+async def _post(settings: Settings, content: Mapping[str, Any], number: str) -> None:
+    """Send the message to the URL. Receivers can recognize a repetition by its id."""
+    # Slack reads these characters as links and as calls to everybody.
+    text = content["text"].replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
+    document = {"text": text} if settings.notify_format == "slack" else {**content, "id": number}
+    await post_signed(settings, settings.notify_url, json.dumps(document).encode(), "application/json")
+
+
+async def post_signed(settings: Settings, url: str, body: bytes, kind: str) -> None:
+    """Send the body, with a signature if there is a secret. Raises httpx.HTTPError unless the receiver accepts it."""
+    headers = {"Content-Type": kind}
+    if settings.notify_secret_file:
+        secret = await asyncio.to_thread(_signing_secret, settings.notify_secret_file)
+        headers["X-Shardlift-Signature"] = f"sha256={hmac.new(secret, body, hashlib.sha256).hexdigest()}"
+    async with httpx.AsyncClient(timeout=_TIMEOUT_S, verify=client_context(settings)) as client:
+        answer = await client.post(url, content=body, headers=headers)
+    if not answer.is_success:  # httpx's own error has the URL, which can be a secret, and callers log the error
+        raise httpx.HTTPError(f"the receiver answered {answer.status_code} {answer.reason_phrase}")
+
+
+def _signing_secret(file: str) -> bytes:
+    """Return the secret. Text counts as UTF-8, however it was saved. Other bytes count as they are."""
+    content = content_of(file, "SHARDLIFT_NOTIFY_SECRET_FILE")
+    try:
+        text = text_of(content)
+    except ValueError:
+        return content.strip()
+    return (text.encode() if "".join(text.split()).isprintable() else content).strip()
+
+
+def _mail(settings: Settings, content: Mapping[str, Any]) -> None:
+    server, context = urlsplit(settings.smtp_url), client_context(settings)
+    user, host = unquote(server.username or ""), server.hostname or "localhost"
+    to = sorted(settings.names_in("notify_mail"))
+    mail = EmailMessage()
+    mail["Subject"] = f"Shardlift: {content['cluster']}: {content['event']}"
+    mail["From"] = settings.notify_from or (user if "@" in user else f"shardlift@{host}")
+    mail["To"] = ", ".join(to)
+    mail.set_content(f"{content['text']}\n\n{command('shardlift task show {}', content['task_id'])}\n")
+    encrypted = server.scheme == "smtps"
+    kind = partial(smtplib.SMTP_SSL, context=context) if encrypted else smtplib.SMTP
+    with kind(host, server.port or 0, timeout=_TIMEOUT_S) as client:
+        if server.password:
+            if not encrypted:
+                client.starttls(context=context)
+            client.login(user, unquote(server.password))
+        client.send_message(mail)

@@ -1,0 +1,135 @@
+"""`shardlift cluster adopt` and `shardlift cluster forget`: clusters that somebody else has created."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import Annotated
+
+import typer
+
+from shardlift.cli.connection.session import client_of
+from shardlift.cli.display.output import AsJson, print_fields, print_json, print_table, say
+from shardlift.cli.options.completion import cluster_names
+from shardlift.cli.options.login import (
+    ApiKeyFile,
+    Ca,
+    ClientCert,
+    Fingerprint,
+    Insecure,
+    PasswordFile,
+    Ssh,
+    SudoPasswordFile,
+    TokenFile,
+    User,
+    access_of,
+    ssh_login,
+)
+from shardlift.text.printed import command
+
+
+def adopt(
+    context: typer.Context,
+    name: Annotated[str, typer.Argument(help="Name that Shardlift gives the cluster.")],
+    url: Annotated[str, typer.Argument(help="URL of its REST API; several with commas between them.")],
+    *,
+    user: User = None,
+    password_file: PasswordFile = None,
+    api_key_file: ApiKeyFile = None,
+    token_file: TokenFile = None,
+    client_cert: ClientCert = None,
+    ca: Ca = None,
+    fingerprint: Fingerprint = None,
+    insecure: Insecure = False,
+    ssh: Ssh = None,
+    sudo_password_file: SudoPasswordFile = None,
+    replace: Annotated[
+        bool,
+        typer.Option("--replace", help="If the name belongs to another cluster, forget that one with its tasks."),
+    ] = False,
+    project: Annotated[str | None, typer.Option(help="Project, by name or id; by default the profile's.")] = None,
+    as_json: AsJson = False,
+) -> None:
+    """Let Shardlift know an existing cluster. Changes nothing there. Repeat it after nodes have come or gone."""
+    access = access_of(
+        url, user=user, password_file=password_file, api_key_file=api_key_file, token_file=token_file,
+        client_cert=client_cert, ca=ca, fingerprint=fingerprint, insecure=insecure,
+    )  # fmt: skip
+    body = access | {"name": name, "ssh": ssh_login(ssh, sudo_password_file)}
+    # An older server refuses a field that it does not know.
+    found = client_of(context).post("adoptions", body=body | ({"replace": True} if replace else {}), project=project)
+    if as_json:
+        print_json(found)
+        return
+    cluster, places = found["cluster"], found["places"]
+    rows = [
+        (node["name"], node["url"], node["zone"], ",".join(node["roles"]), places[node["name"]]["installed_as"],
+         places[node["name"]]["folders"].get("home", ""))
+        for node in cluster["nodes"]
+    ]  # fmt: skip
+    print_table(["NODE", "URL", "ZONE", "ROLES", "PACKAGE", "FOLDER"], rows, empty="this cluster has no nodes")
+    reached = found.get("reached", len(cluster["nodes"]) - len(found["silent"]))  # an older server does not say it
+    if reached <= 1 < len(cluster["nodes"]):
+        say(
+            f"only one address answers, and nobody can see the cluster while its node is down: "
+            f"repeat this with the URLs of several nodes ({', '.join(found['silent'])} do not answer at their own)"
+        )
+    if with_comma := [node["name"] for node in cluster["nodes"] if "," in node["name"]]:
+        say(f"the node {with_comma[0]!r} has a comma in its name: clients of the CSS API will take it for two nodes")
+    say(f"Shardlift now knows this {cluster['engine']}:{cluster['version']} as {name}; nothing was changed there")
+    check = command("shardlift check {} --to IMAGE", name)
+    upgrade = command("shardlift upgrade {} --to IMAGE" if ssh else "shardlift upgrade {} --to IMAGE --by-hand", name)
+    say(f"next: `{check}`, then `{upgrade}`")
+
+
+def inspect(
+    context: typer.Context,
+    cluster: Annotated[
+        str, typer.Argument(help="Name or id of a cluster that you adopted with --ssh.", autocompletion=cluster_names)
+    ],
+    *,
+    as_json: AsJson = False,
+) -> None:
+    """Report how the engine is installed on each host. Changes nothing but the hosts' package indexes."""
+    hosts = client_of(context).get("clusters", cluster, "hosts")
+    if as_json:
+        print_json(hosts)
+        return
+    for name, host in hosts.items():
+        free = ", ".join(f"{size / 2**30:.1f} GiB on {path}" for path, size in host["free"].items())
+        held = ", held" if host["held"] else ""
+        offered = "; ".join(filter(None, (", ".join(host["offered"]), host["source_problem"])))
+        print_fields({
+            "node": name,
+            "engine": f"{host['package']} {host['version']} in {host['home']} ({host['kind']}, {host['state']}{held})",
+            "offered": "Shardlift sends the archive" if host["kind"] == "archive" else offered,
+            "java": f"{host['java_version']} in {host['java']}",
+            "free": free,
+            "certificates": ", ".join(f"{file} until {_day(end_s)}" for file, end_s in host["certificates"].items()),
+            "edited": ", ".join(host["edited"]) or "nothing",
+            "drop-ins": ", ".join(host["drop_ins"]) or "none",
+            "extra plugins": ", ".join(host["extra_plugins"]) or "none",
+            "interferes": ", ".join(host["interferes"]) or "nothing",
+            "clock": f"{host['ahead_s']:+} s from this machine's" if host["ahead_s"] else "right",
+        })  # fmt: skip
+    say(f"next: `{command('shardlift check {} --to IMAGE', cluster)}` says what of this prevents an upgrade")
+
+
+def _day(end_s: float | None) -> str:
+    return "an unknown day" if end_s is None else f"{datetime.fromtimestamp(end_s, UTC):%Y-%m-%d}"
+
+
+def forget(
+    context: typer.Context,
+    cluster: Annotated[str, typer.Argument(help="Name or id of the adopted cluster.", autocompletion=cluster_names)],
+    *,
+    force: Annotated[bool, typer.Option("--force", help="Also if settings are not restored yet.")] = False,
+    as_json: AsJson = False,
+) -> None:
+    """Forget an adopted cluster with its login and its tasks. The cluster itself goes on as it is."""
+    client = client_of(context)
+    found = client.get("clusters", cluster, states=False)
+    client.delete("adoptions", found["cluster_id"], force=force)
+    if as_json:
+        print_json({"cluster_id": found["cluster_id"], "name": found["name"], "forgotten": True})
+    else:
+        say(f"forgot {found['name']}; the cluster goes on as it is")

@@ -1,0 +1,108 @@
+"""`shardlift audit ...`."""
+
+from __future__ import annotations
+
+import gzip
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from shardlift.cli.commands.clusters import Project
+from shardlift.cli.connection.session import client_of
+from shardlift.cli.display.output import AsJson, print_json, print_table, say
+from shardlift.config.reading import TEXT_MAX_BYTES
+from shardlift.errors import ShardliftError, UsageError
+from shardlift.text.readable import moment
+
+app = typer.Typer(no_args_is_help=True)
+
+
+@app.command("list")
+def list_(
+    context: typer.Context,
+    project: Project = None,
+    limit: Annotated[int, typer.Option(min=1, max=1000, help="How many records.")] = 100,
+    as_json: AsJson = False,
+) -> None:
+    """List requested changes, accepted or refused, and refused sign-ins, newest first. By default of all projects."""
+    client = client_of(context)
+    found = client.get("audit", project=project, limit=limit)
+    if as_json:
+        print_json(found)
+        return
+    names = {cluster["cluster_id"]: cluster["name"] for cluster in client.all("clusters", project=project)}
+    rows = [
+        (
+            moment(row["at"]),
+            row["actor"],
+            row["address"],
+            row["action"],
+            names.get(row["cluster_id"]) or row["subject"] or row["cluster_id"],
+            row["task_id"],
+            f"{row['outcome']} {row['code']}".strip(),
+        )
+        for row in found["records"]
+    ]
+    print_table(["AT", "WHO", "ADDRESS", "ACTION", "OF", "TASK", "OUTCOME"], rows, empty="nothing is recorded yet")
+
+
+@app.command("verify")
+def verify(
+    context: typer.Context,
+    files: Annotated[
+        list[Path] | None, typer.Argument(metavar="[FILE]...", help="Exported files, the oldest first; also .gz.")
+    ] = None,
+    as_json: AsJson = False,
+) -> None:
+    """Check whether records were changed, removed or inserted. By default in the database."""
+    if files:
+        from shardlift.store.audit_chain import verify_lines  # noqa: PLC0415 - slow to import
+
+        found = asdict(verify_lines(_lines(files)))
+        if not found["records"] and not found["problem"]:
+            raise UsageError(
+                f"no record in {', '.join(map(str, files))}",
+                remedy="name files that SHARDLIFT_AUDIT_FILE or a syslog server has written",
+            )
+    else:
+        found = client_of(context).get("audit", "verification")
+    if found["problem"]:
+        fit = f"the {found['records']} records before it fit" if found["records"] else "it is the first record"
+        raise ShardliftError(
+            f"{found['problem']}; {fit}",
+            field="record",
+            value=found["problem_id"],
+            remedy="compare the log with another copy: the database, an exported file, or your syslog server",
+        )
+    if found.get("undigested"):  # missing in the answers of older servers
+        say(
+            f"{found['undigested']} records have no digest, so nobody can check them. Either an older version of"
+            " Shardlift wrote them beside a newer one, or someone has inserted them"
+        )
+    if as_json:
+        print_json(found)
+    elif found["records"]:
+        typer.echo(f"all {found['records']} records fit their digests; the newest is record {found['newest_id']}")
+    else:
+        say("nothing is recorded yet")
+
+
+def _lines(files: Sequence[Path]) -> Iterator[str]:
+    for file in files:
+        opened = gzip.open if file.suffix == ".gz" else open
+        try:
+            with opened(file, "rt", encoding="utf-8", errors="replace") as source:
+                while line := source.readline(TEXT_MAX_BYTES):
+                    if len(line) == TEXT_MAX_BYTES:
+                        raise OSError(f"it has a line of more than {TEXT_MAX_BYTES} characters")  # noqa: TRY301
+                    yield line
+        except (OSError, EOFError) as error:
+            raise UsageError(
+                f"cannot read {file}: {getattr(error, 'strerror', None) or error}",
+                field="FILE",
+                value=str(file),
+                remedy="name a file that SHARDLIFT_AUDIT_FILE or a syslog server has written",
+            ) from None

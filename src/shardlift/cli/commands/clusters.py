@@ -1,0 +1,241 @@
+"""`shardlift cluster ...`: real clusters on this machine, and simulated ones."""
+
+from __future__ import annotations
+
+import json
+import sys
+from contextlib import suppress
+from typing import Annotated
+
+import typer
+
+from shardlift.cli.commands.adoption import adopt, forget, inspect
+from shardlift.cli.commands.hooks import hook, hook_fields
+from shardlift.cli.commands.upgrade_paths import upgrade_path_words
+from shardlift.cli.connection.client import Client, Document
+from shardlift.cli.connection.session import client_of
+from shardlift.cli.display.operations import finished
+from shardlift.cli.display.output import AsJson, print_fields, print_json, print_table, say
+from shardlift.cli.display.questions import at_terminal, confirm_name
+from shardlift.cli.options.common import ROLES, ClusterRef
+from shardlift.cli.options.simulation import Data, Indices, Replicas, Speed, simulation_of
+from shardlift.errors import BusyError, NotFoundError, ShardliftError, UsageError
+from shardlift.hosts.kinds import kind_of
+from shardlift.model import ClusterStatus, EngineKind, InstanceType, Strategy
+from shardlift.model.values import listed
+from shardlift.text.printed import command
+from shardlift.text.readable import moment
+
+app = typer.Typer(no_args_is_help=True)
+
+Project = Annotated[str | None, typer.Option(help="Project, by name or id; by default the profile's.")]
+
+app.command("hook")(hook)
+app.command("adopt")(adopt)
+app.command("forget")(forget)
+app.command("inspect")(inspect)
+
+
+@app.command("create")
+def create(
+    context: typer.Context,
+    name: Annotated[str, typer.Argument(help="Name of the new cluster.")],
+    *,
+    image: Annotated[str, typer.Option(help="`opensearch:2.19.4`, a name or an id.")],
+    nodes: Annotated[int, typer.Option(help="Number of data nodes. They are master-eligible too.")] = 3,
+    roles: Annotated[
+        str | None, typer.Option(help="Nodes by role, instead of --nodes: `data=3,master=3,cold=2,client=1`.")
+    ] = None,
+    zones: Annotated[
+        str, typer.Option(help="Zones, such as `a,b,c`. Shardlift spreads the nodes evenly over them.")
+    ] = "zone-a",
+    strategy: Annotated[Strategy, typer.Option(help="Upgrade strategy, unless a request names another one.")] = (
+        Strategy.AUTO
+    ),
+    driver: Annotated[
+        str, typer.Option(help="`local` for real nodes on this machine, `sim` for simulated ones.")
+    ] = "local",
+    heap_mib: Annotated[str | None, typer.Option(help="Heap of each node, in MiB or such as 2g.")] = None,
+    data: Data = None,
+    indices: Indices = None,
+    replicas: Replicas = None,
+    speed: Speed = None,
+    project: Project = None,
+    as_json: AsJson = False,
+) -> None:
+    """Create a cluster, and wait until all nodes have joined and its health is green."""
+    counts = {InstanceType.ESS: nodes} if roles is None else counts_of(roles)
+    body = {
+        "name": name,
+        "image": image,
+        "nodes": counts,
+        "zones": listed(zones),
+        "driver": driver,
+        "strategy": strategy,
+        "heap_mib": heap_mib,
+        "simulation": simulation_of(data, indices, replicas, speed),
+    }
+    client = client_of(context)
+    made = finished(client, client.post("clusters", body=body, project=project))
+    _show(client, client.get("clusters", made["cluster_id"]), as_json=as_json)
+
+
+@app.command("role")
+def role(
+    engine: Annotated[EngineKind, typer.Argument(help="Engine of the existing cluster.")],
+    *,
+    upgrade: Annotated[bool, typer.Option("--upgrade", help="The role may upgrade the cluster, too.")] = False,
+    as_json: AsJson = False,
+) -> None:
+    """Print the smallest role with which `shardlift check URL` can read a secured cluster, ready to paste."""
+    from shardlift.engine.roles import role_of  # noqa: PLC0415 - only this command needs it
+
+    found = role_of(engine, upgrades=upgrade)
+    if as_json:
+        print_json(found)
+        return
+    text, login = json.dumps(found, indent=2), '{"password": "CHOOSE-ONE", "%s": ["shardlift"]}'
+    if engine is EngineKind.OPENSEARCH:
+        api, user = "PUT _plugins/_security/api", f"internalusers/shardlift\n{login % 'opendistro_security_roles'}"
+        sys.stdout.write(f"{api}/roles/shardlift\n{text}\n\n{api}/{user}\n")
+    else:
+        sys.stdout.write(f"PUT _security/role/shardlift\n{text}\n\nPUT _security/user/shardlift\n{login % 'roles'}\n")
+
+
+@app.command("list")
+def list_(context: typer.Context, project: Project = None, as_json: AsJson = False) -> None:
+    """List all clusters, or with --project those of one project."""
+    clusters = client_of(context).all("clusters", project=project)
+    if as_json:
+        print_json({"total": len(clusters), "clusters": clusters})
+        return
+    rows = [
+        (one["name"], f"{one['engine']}:{one['version']}", len(one["nodes"]), _status(one), one["cluster_id"])
+        for one in clusters
+    ]
+    print_table(
+        ["NAME", "VERSION", "NODES", "STATUS", "ID"], rows, empty="no cluster yet; `shardlift cluster create` makes one"
+    )
+    for cluster in clusters:
+        _say_what_to_do(cluster)
+
+
+@app.command("show")
+def show(context: typer.Context, cluster: ClusterRef, project: Project = None, as_json: AsJson = False) -> None:
+    """Show a cluster, with the process of each node and the version that the node reports."""
+    client = client_of(context)
+    _show(client, client.get("clusters", cluster, project=project), as_json=as_json)
+
+
+@app.command("delete")
+def delete(
+    context: typer.Context,
+    cluster: ClusterRef,
+    yes: Annotated[bool, typer.Option("--yes", help="Delete the cluster without a question.")] = False,
+    project: Project = None,
+    as_json: AsJson = False,
+) -> None:
+    """Stop the nodes of a cluster and delete all their data. Refused while a task runs on the cluster."""
+    client = client_of(context)
+    found = client.get("clusters", cluster, project=project, states=False)
+    if not yes and (at_terminal() or kind_of(found["driver"]).real):  # a simulated cluster has no data to lose
+        _may_delete(found)
+    finished(client, client.delete("clusters", found["cluster_id"]))
+    if as_json:
+        print_json({"cluster_id": found["cluster_id"], "name": found["name"], "deleted": True})
+    else:
+        say(f"deleted cluster {found['name']} with its data")
+
+
+def _may_delete(cluster: Document) -> None:
+    """Ask the person, unless the service would refuse the deletion anyway."""
+    name = cluster["name"]
+    if cluster["busy_with"] is not None:
+        raise BusyError(
+            f"cluster {name} cannot be deleted: a task runs on it",
+            field="cluster",
+            value=name,
+            remedy=f"`{command('shardlift task list {}', name)}` shows the task; wait for its end, or abort it",
+        )
+    confirm_name(
+        name,
+        f"this deletes cluster {name}, its {len(cluster['nodes'])} nodes, and all their data and snapshots",
+        command("shardlift cluster delete {} --yes", name),
+    )
+
+
+def counts_of(text: str) -> dict[InstanceType, int]:
+    """Return the number of nodes by role from a text such as `data=3,master=3`. Raise UsageError."""
+    counts: dict[InstanceType, int] = {}
+    for part in listed(text) or ("",):
+        role, _, number = (word.strip().lower() for word in part.partition("="))
+        if role not in ROLES or not number.isdecimal() or ROLES[role] in counts:
+            raise UsageError(
+                f"{part!r} is not a role with a number, or the role is there twice",
+                field="--roles",
+                value=text,
+                remedy=f"give each role once, such as data=3,master=3; the roles are {', '.join(ROLES)}",
+            )
+        counts[InstanceType(ROLES[role])] = int(number)
+    return counts
+
+
+def _show(client: Client, cluster: Document, *, as_json: bool) -> None:
+    """Print a cluster with its newest upgrade path."""
+    route = None
+    with suppress(NotFoundError):
+        route = client.get("clusters", cluster["cluster_id"], "route")
+    if as_json:
+        print_json(cluster | {"route": route})
+        return
+    images = {image["image_id"]: image["name"] for image in client.get("images")["images"]}
+    projects: dict[str, str] = {}
+    with suppress(ShardliftError):  # only administrators may list them
+        projects = {project["project_id"]: project["name"] for project in client.get("projects")["projects"]}
+    hook = "; ".join(f"{key} {value}" for key, value in hook_fields(cluster["traffic_hook"]).items())
+    always = {
+        "name": cluster["name"],
+        "id": cluster["cluster_id"],
+        "project": projects.get(cluster["project_id"], cluster["project_id"]),
+        "status": _status(cluster),
+        "version": f"{cluster['engine']}:{cluster['version']}",
+        "image": images.get(cluster["image_id"], cluster["image_id"]),
+        "driver": cluster["driver"],
+        "strategy": cluster["strategy"],
+    }
+    spares = cluster["spares"] or []
+    sometimes = {
+        "upgrade path": upgrade_path_words(route) if route else None,
+        "spares": ", ".join(node["name"] for node in spares),
+        "traffic hook": hook,
+        "created": moment(cluster["created_at"]),
+    }
+    print_fields(always | {name: value for name, value in sometimes.items() if value})
+    rows = [
+        (node["name"], node["url"], node["zone"], ",".join(node["roles"]) or "default", node["version"] or "no answer",
+         node["pid"])
+        for node in (*cluster["nodes"], *spares)
+    ]  # fmt: skip
+    print_table(["NODE", "URL", "ZONE", "ROLES", "VERSION", "PID"], rows, empty="this cluster has no nodes")
+    _say_what_to_do(cluster)
+
+
+def _status(cluster: Document) -> str:
+    if cluster["status"] == ClusterStatus.AVAILABLE:
+        return f"available, {cluster['busy_with']}" if cluster["busy_with"] else "available"
+    return "creating" if cluster["status"] == ClusterStatus.CREATING else "deleting"
+
+
+def _say_what_to_do(cluster: Document) -> None:
+    """Explain how to continue with a cluster whose creation or deletion has not finished."""
+    if cluster["status"] == ClusterStatus.AVAILABLE:
+        return
+    name = cluster["name"]
+    delete_it = f"`{command('shardlift cluster delete {}', name)}`"
+    if cluster["status"] == ClusterStatus.CREATING:
+        say(
+            f"{name} is not complete. If its `cluster create` no longer runs, repeat that command to continue,"
+            f" or remove the cluster with {delete_it}"
+        )
+    else:
+        say(f"{name} is partly deleted. If its `cluster delete` no longer runs, {delete_it} completes the deletion")

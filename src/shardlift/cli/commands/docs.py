@@ -1,0 +1,86 @@
+"""`shardlift docs`: the documents of this version, which a wheel contains. Messages name their pages in this form."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from shardlift.cli.display.output import AsJson, print_json, print_table, say
+from shardlift.errors import NotFoundError
+
+_PACKAGE = Path(__file__).parents[2]
+_HEADING = re.compile(r"(#+) (.+)")
+_COMMENT = re.compile(r"^<!-- .* -->\n*", re.MULTILINE)  # they mark the generated lists
+
+
+def docs(
+    page: Annotated[
+        str | None, typer.Argument(help="Page, or a section of it: `production#backup-and-restore`.")
+    ] = None,
+    *,
+    as_json: AsJson = False,
+) -> None:
+    """Show a page of the manual, or list all pages."""
+    known = pages()
+    if page is None:
+        titles = {name: headings(text)[0][2] for name, text in known.items()}
+        if as_json:
+            print_json({"pages": [{"page": name, "title": title} for name, title in titles.items()]})
+        else:
+            print_table(("PAGE", "TITLE"), titles.items(), empty="this installation has no documents")
+            say("`shardlift docs PAGE` shows one")
+        return
+    text = find(known, page)
+    if as_json:
+        print_json({"page": page, "text": text})
+    else:
+        typer.echo(_COMMENT.sub("", text))
+
+
+def pages() -> dict[str, str]:
+    """Return the text of each page by its name, such as `rules/disk_room`."""
+    folder, files = _PACKAGE / "docs", {}
+    if not folder.is_dir():  # a checkout has them beside `src`
+        folder, files = _PACKAGE.parents[1] / "docs", {"changelog": _PACKAGE.parents[1] / "CHANGELOG.md"}
+    files |= {str(path.relative_to(folder).with_suffix("")): path for path in folder.rglob("*.md")}
+    return {name: path.read_text("utf-8") for name, path in sorted(files.items())}
+
+
+def find(known: dict[str, str], page: str) -> str:
+    """Return a page, or its section behind `#`. Raises NotFoundError. `page` may be a path, such as `docs/page.md`."""
+    name, _, section = page.partition("#")
+    text = known.get(
+        name.removeprefix("../").removeprefix("docs/").removesuffix(".md").replace("CHANGELOG", "changelog")
+    )
+    if text is None:
+        raise NotFoundError(f"there is no page {name}", field="page", value=page, remedy="`shardlift docs` lists all")
+    if not section:
+        return text.rstrip()
+    found = headings(text)
+    for at, (line, level, title) in enumerate(found):
+        if anchor(title) == section:
+            end = next((later for later, deep, _ in found[at + 1 :] if deep <= level), None)
+            return "\n".join(text.splitlines()[line:end]).rstrip()
+    sections = ", ".join(anchor(title) for _, _, title in found[1:])
+    raise NotFoundError(
+        f"the page {name} has no section {section}", field="page", value=page, remedy=f"use: {sections}"
+    )
+
+
+def headings(text: str) -> list[tuple[int, int, str]]:
+    """Return line, level and title of each heading. Comments in examples of code are none."""
+    found, code = [], False
+    for number, line in enumerate(text.splitlines()):
+        code ^= line.lstrip().startswith("```")
+        match = None if code else _HEADING.match(line)
+        if match:
+            found.append((number, len(match[1]), match[2].strip()))
+    return found
+
+
+def anchor(title: str) -> str:
+    """Return the name of a section in links, as GitHub and GitLab form it."""
+    return re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-")

@@ -1,0 +1,101 @@
+"""`shardlift emulate`: a server with a simulated cluster, to test automation."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from contextlib import nullcontext
+from dataclasses import asdict
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, NoReturn
+
+import typer
+
+from shardlift.cli.commands.clusters import counts_of
+from shardlift.cli.connection.session import refuse_url
+from shardlift.cli.display.output import AsJson, print_json, say
+from shardlift.cli.options.simulation import Data, Indices, Replicas, Speed, simulation_of
+from shardlift.model import InstanceType, Simulation, Strategy
+from shardlift.model.values import listed
+from shardlift.model.values.releases import release
+
+if TYPE_CHECKING:  # at run time they are imported once the command runs
+    from shardlift.service.service import Service
+
+_TERMINATED = 143  # what shells report after SIGTERM
+
+
+def emulate(
+    context: typer.Context,
+    *,
+    image: Annotated[str, typer.Option(help="Image of the nodes.")] = "opensearch:2.19.4",
+    nodes: Annotated[int, typer.Option(help="How many master-eligible data nodes; with --strict, two a zone.")] = 3,
+    roles: Annotated[str | None, typer.Option(help="Instead of --nodes: `data=3,master=3,cold=2,client=1`.")] = None,
+    zones: Annotated[str, typer.Option(help="Zones of the nodes, in turn.")] = "zone-a,zone-b,zone-c",
+    strategy: Annotated[Strategy, typer.Option(help="Strategy of upgrades without their own.")] = (Strategy.DRAIN),
+    data: Data = None,
+    indices: Indices = None,
+    replicas: Replicas = None,
+    speed: Speed = None,
+    strict: Annotated[bool, typer.Option("--strict", help="Refuse all that CSS refuses.")] = False,
+    snapshot: Annotated[bool, typer.Option("--snapshot", help="Begin with a snapshot of all indices.")] = False,
+    offer: Annotated[
+        list[str] | None, typer.Option(help="A further image, as `7.10.2_24.3.0_0910` or `NAME=ID`. Repeatable.")
+    ] = None,
+    user: Annotated[str, typer.Option(help="User who can get a token from /v3/auth/tokens.")] = "emulated",
+    password: Annotated[str, typer.Option(help="Password of this user. By default, the secret key.")] = "",
+    host: Annotated[str, typer.Option(help="Address to listen on.")] = "127.0.0.1",
+    port: Annotated[int, typer.Option(min=0, max=65535, help="Port, 0 for any free one.")] = 0,
+    home: Annotated[Path | None, typer.Option(help="Folder that keeps everything for the next start.")] = None,
+    as_json: AsJson = False,
+) -> None:
+    """Serve the CSS API with a simulated cluster until Ctrl-C, and print the settings for clients."""
+    from shardlift.background.loops import working  # noqa: PLC0415 - slow to import
+    from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import
+    from shardlift.emulator import server  # noqa: PLC0415 - slow to import
+    from shardlift.emulator.homes import temporary_home  # noqa: PLC0415 - slow to import
+    from shardlift.model.requests import NodeGroup  # noqa: PLC0415 - slow to import
+    from shardlift.server.serve import run  # noqa: PLC0415 - slow to import
+    from shardlift.text.logs import configure_logs  # noqa: PLC0415 - slow to import
+
+    refuse_url(context)
+    configure_logs()
+    source = context.get_parameter_source("nodes")
+    if strict and source is not None and source.name == "DEFAULT":
+        nodes = server.strict_nodes(listed(zones))
+    counts = {InstanceType.ESS: nodes} if roles is None else counts_of(roles)
+    options = simulation_of(data, indices, replicas, speed) or {}
+    shape = server.Shape(
+        image=release(image),
+        groups=tuple(NodeGroup(kind, count) for kind, count in counts.items()),
+        zones=listed(zones),
+        strategy=strategy,
+        simulation=Simulation(**options),  # type: ignore[arg-type]  # names and types are those of the options
+        strict=strict,
+        snapshot=snapshot,
+        images=tuple(offer or ()),
+        user=user,
+        password=password,
+    )
+    emulation = server.Emulation(shape, working)
+
+    async def readied(service: Service, url: str) -> None:
+        del url  # the profile has it
+        ready = await emulation.make_ready(await server.credentials_of(service), service.settings.home)
+        if as_json:
+            print_json({**asdict(ready), "environment": dict(ready.environment())})
+        else:
+            sys.stdout.write(ready.exports())
+        sys.stdout.flush()
+        end = f"{home} keeps everything" if home else "everything is removed"
+        say(f"cluster {ready.cluster_name} is ready at {ready.url}; Ctrl-C ends the server, and {end}")
+
+    signal.signal(signal.SIGTERM, _end)  # until the server listens, and handles it itself
+    with nullcontext(home.absolute()) if home else temporary_home() as folder:
+        settings = server.with_zones(load_settings(home=folder, host=host, port=port), shape)
+        raise typer.Exit(run(settings, readied=readied, make_app=emulation.app, work=emulation.working))
+
+
+def _end(_number: int, _frame: object) -> NoReturn:
+    """End in order, so that the temporary home is removed."""
+    raise SystemExit(_TERMINATED)

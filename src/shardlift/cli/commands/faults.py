@@ -1,0 +1,118 @@
+"""`shardlift fault ...`: faults of simulated clusters."""
+
+from __future__ import annotations
+
+import json
+from typing import Annotated
+
+import typer
+
+from shardlift.cli.connection.client import Document
+from shardlift.cli.connection.session import client_of
+from shardlift.cli.display.output import AsJson, print_fields, print_json, print_table, say
+from shardlift.cli.options.completion import cluster_names
+from shardlift.errors import UsageError, wrong_value
+from shardlift.model import FaultKind
+from shardlift.model.values import WrongValueError
+from shardlift.model.values.numbers import duration
+from shardlift.text.readable import counted, moment
+
+app = typer.Typer(no_args_is_help=True, help="Faults of simulated clusters.")
+
+ClusterRef = Annotated[str, typer.Argument(help="Name or id of a simulated cluster.", autocompletion=cluster_names)]
+
+
+@app.command("add")
+def add(
+    context: typer.Context,
+    cluster: ClusterRef,
+    kind: Annotated[FaultKind, typer.Argument(help="What goes wrong.")],
+    *,
+    node: Annotated[str | None, typer.Option(help="A node's name, its id, or its position: 1 is the first.")] = None,
+    order: Annotated[int | None, typer.Option(help="step: the sub-step that fails, 0 to 12.")] = None,
+    call: Annotated[str | None, typer.Option(help="call: a CSS operation, such as `upgrade_detail`.")] = None,
+    status: Annotated[int | None, typer.Option(help="call: its status, 400 to 599; 500 by default.")] = None,
+    code: Annotated[str | None, typer.Option(help="call: its error code, such as CSS.0011.")] = None,
+    body: Annotated[str | None, typer.Option(help="call: the whole body of its answer, JSON or any text.")] = None,
+    delay: Annotated[str | None, typer.Option(help="call: real time until its answer, such as 3s.")] = None,
+    cut: Annotated[bool, typer.Option("--cut", help="call: end the connection without an answer.")] = False,
+    factor: Annotated[float | None, typer.Option(help="slow: how many times slower.")] = None,
+    times: Annotated[int | None, typer.Option(help="How often it happens; step and call: 1 by default.")] = None,
+    message: Annotated[str | None, typer.Option(help="step, call: the error message.")] = None,
+    lost: Annotated[bool, typer.Option("--lost", help="call: carry it out, and lose only its answer.")] = False,
+    as_json: AsJson = False,
+) -> None:
+    """Add a fault to a simulated cluster."""
+    given = {
+        "cluster": cluster,
+        "kind": kind,
+        "node": node,
+        "order": order,
+        "call": call,
+        "status": status,
+        "factor": factor,
+        "times": times,
+        "message": message,
+        "lost": lost or None,
+        "code": code,
+        "body": body and _json_or_text(body),
+        "delay_s": delay and _seconds(delay),
+        "cut": cut or None,
+    }
+    added = client_of(context, alone=True).post("faults", body=given)
+    if as_json:
+        print_json(added)
+        return
+    shown = {name: value for name, value in added.items() if value not in (None, False)}
+    print_fields(shown | {"added_at": moment(added["added_at"])})
+
+
+@app.command("list")
+def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
+    """List the active faults."""
+    _print(client_of(context, alone=True).get("faults", cluster=cluster), as_json=as_json)
+
+
+@app.command("clear")
+def clear(
+    context: typer.Context,
+    cluster: ClusterRef,
+    fault: Annotated[str | None, typer.Argument(help="Id of the fault.")] = None,
+    *,
+    every: Annotated[bool, typer.Option("--all", help="Clear all faults.")] = False,
+    as_json: AsJson = False,
+) -> None:
+    """End a fault, or all of them, and repair what they broke."""
+    if (fault is None) is not every:
+        raise UsageError(
+            "give the id of a fault, or --all", field="fault", value=fault, remedy="`shardlift fault list` shows ids"
+        )
+    cleared = client_of(context, alone=True).delete("faults", *([fault] if fault else []), cluster=cluster)
+    if not as_json:
+        say(f"cleared {counted(cleared['total'], 'fault')}")
+    _print(cleared, as_json=as_json)
+
+
+def _json_or_text(text: str) -> object:
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError):
+        return text
+
+
+def _seconds(text: str) -> float:
+    try:
+        return duration(text)
+    except WrongValueError as error:
+        raise wrong_value(error, "--delay", text) from None
+
+
+def _print(found: Document, *, as_json: bool) -> None:
+    if as_json:
+        print_json(found)
+        return
+    rows = [
+        [fault[name] for name in ("fault_id", "kind", "node", "order", "call", "status", "factor", "times")]
+        for fault in found["faults"]
+    ]
+    print_table(["ID", "KIND", "NODE", "ORDER", "CALL", "STATUS", "FACTOR", "TIMES"], rows, empty="no fault")

@@ -1,0 +1,175 @@
+"""`shardlift cluster hook`: how the load balancer stops sending clients to a node before the node stops."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping
+from typing import Annotated
+
+import typer
+
+from shardlift.cli.connection.client import Document
+from shardlift.cli.connection.session import client_of
+from shardlift.cli.display.output import AsJson, print_fields, print_json, say
+from shardlift.cli.options.common import ClusterRef
+from shardlift.config.reading import content_of, text_of
+from shardlift.errors import UsageError
+from shardlift.model import USUAL_TYPES, HookKind, InstanceType, Leftovers
+from shardlift.model.values import listed
+
+_USUAL = ",".join(USUAL_TYPES)
+
+
+def hook(
+    context: typer.Context,
+    cluster: ClusterRef,
+    *,
+    haproxy: Annotated[str | None, typer.Option(help="Runtime socket of HAProxy: its path, or HOST:PORT.")] = None,
+    backend: Annotated[list[str] | None, typer.Option(help="Backend of HAProxy. Repeatable.")] = None,
+    command: Annotated[
+        str | None, typer.Option(help="Program to run, with {action}, {node}, {address} and {port}. No shell.")
+    ] = None,
+    url: Annotated[
+        str | None,
+        typer.Option(help="URL to call, with the same placeholders. @FILE or @- reads it from a file or stdin."),
+    ] = None,
+    method: Annotated[str, typer.Option(help="Method for --url: POST, PUT or PATCH.")] = "POST",
+    header: Annotated[
+        list[str] | None,
+        typer.Option(help="Headers for --url, as lines 'Name: value'. @FILE or @- reads them from a file or stdin."),
+    ] = None,
+    none: Annotated[bool, typer.Option("--none", help="Remove the hook.")] = False,
+    types: Annotated[str, typer.Option(help="Types of the nodes behind the load balancer.")] = _USUAL,
+    timeout: Annotated[str, typer.Option(help="Time limit of one call, in seconds or such as 1m.")] = "10",
+    in_flight_timeout: Annotated[
+        str, typer.Option(help="Time limit for the requests that are in flight on the node, in seconds or such as 5m.")
+    ] = "60",
+    leftovers: Annotated[
+        Leftovers, typer.Option(help="If requests are still in flight then: fail the task, or log it and continue.")
+    ] = Leftovers.FAIL,
+    as_json: AsJson = False,
+) -> None:
+    """Set the traffic hook of a cluster. Without options, show it.
+
+    Everyone on this machine can read the arguments of a command. So put URLs and headers with secrets into a file.
+    """
+    given = _one({"--haproxy": haproxy, "--command": command, "--url": url, "--none": none or None})
+    _belongs("--backend", backend, "--haproxy", given)
+    _belongs("--header", header, "--url", given)
+    client = client_of(context)
+    if given is None:
+        _show(client.get("clusters", cluster, states=False), as_json=as_json)
+        return
+    if none:
+        done = client.delete("clusters", cluster, "hook")
+    else:
+        body = {
+            "kind": {"--haproxy": HookKind.HAPROXY, "--command": HookKind.COMMAND}.get(given, HookKind.HTTP),
+            "types": _types(types),
+            "timeout_s": timeout,
+            "in_flight_timeout_s": in_flight_timeout,
+            "leftovers": leftovers,
+            "command": _words(command or ""),
+            "url": "".join(_secret("--url", [url] if url else [])),
+            "method": method.upper(),
+            "headers": _secret("--header", header or []),
+            "socket": haproxy or "",
+            "backends": backend or [],
+        }
+        done = client.put("clusters", cluster, "hook", body=body)
+    if done["left_out"]:
+        what = "add them again by hand" if none else "the new hook will add them again"
+        say(f"not in the load balancer now: {', '.join(done['left_out'])}; {what}")
+    if not none:
+        say(
+            "tested: the load balancer knows every node"
+            if done["tried"]
+            else "not tested: the first task that stops a node will call the hook"
+        )
+    _show(done, as_json=as_json)
+
+
+def _show(cluster: Document, *, as_json: bool) -> None:
+    if as_json:
+        print_json({name: cluster[name] for name in ("cluster_id", "name", "traffic_hook")})
+    elif cluster["traffic_hook"] is None:
+        say(f"cluster {cluster['name']} has no traffic hook, so clients must retry on another node")
+    else:
+        print_fields({"cluster": cluster["name"], **hook_fields(cluster["traffic_hook"])})
+
+
+def hook_fields(hook: Mapping[str, object] | None) -> dict[str, object]:
+    """Return the parts of a traffic hook for people."""
+    parts = (hook or {}).items()
+    return {name: ", ".join(map(str, value)) if isinstance(value, list) else value for name, value in parts}
+
+
+def _one(kinds: dict[str, object]) -> str | None:
+    given = [name for name, value in kinds.items() if value is not None]
+    if len(given) > 1:
+        raise UsageError(
+            f"{given[0]} and {given[1]} are different hooks",
+            field=given[1],
+            remedy="a cluster has one hook: give one of these options",
+        )
+    return given[0] if given else None
+
+
+def _belongs(name: str, value: list[str] | None, to: str, given: str | None) -> None:
+    if value and given != to:
+        raise UsageError(f"{name} needs {to}", field=name, remedy="give both options, or neither")
+
+
+def _words(command: str) -> tuple[str, ...]:
+    try:
+        return tuple(shlex.split(command))
+    except ValueError as error:
+        raise UsageError(
+            f"the command cannot be split into words: {error}",
+            field="--command",
+            value=command,
+            remedy="check its quotes",
+        ) from None
+
+
+def _secret(option: str, given: list[str]) -> list[str]:
+    """Return the values with those of @FILE read, one a line. Warn about those that the process list shows."""
+    values: list[str] = []
+    for one in given:
+        if one.startswith("@"):
+            values += _lines(option, one.removeprefix("@"))
+        else:
+            values.append(one)
+            say(
+                f"warning: everyone on this machine can read {option} in the process list; if it holds a secret, give"
+                f" it as `{option} @FILE`, or as `{option} @-` on standard input"
+            )
+    return values
+
+
+def _lines(option: str, name: str) -> list[str]:
+    try:
+        text = text_of(content_of(name, option))
+    except ValueError as error:
+        raise UsageError(
+            f"{name} cannot be read: {error}", field=option, value=f"@{name}", remedy="save the file as UTF-8"
+        ) from None
+    found = [line.strip() for line in text.splitlines() if line.strip()]
+    if not found or (option == "--url" and len(found) > 1):
+        raise UsageError(
+            f"{name} has {len(found)} lines with text",
+            field=option,
+            value=f"@{name}",
+            remedy="give one URL" if option == "--url" else "give at least one line 'Name: value'",
+        )
+    return found
+
+
+def _types(text: str) -> tuple[InstanceType, ...]:
+    try:
+        return tuple(dict.fromkeys(InstanceType(one) for one in listed(text) or ("",)))
+    except ValueError:
+        known = ", ".join(InstanceType)
+        raise UsageError(
+            "there is no such node type", field="--types", value=text, remedy=f"the types are {known}"
+        ) from None

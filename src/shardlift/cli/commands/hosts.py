@@ -1,0 +1,99 @@
+"""`shardlift host`: what an administrator installs on the hosts of a cluster, and spare hosts for its nodes."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Mapping
+from typing import Annotated
+
+import typer
+
+from shardlift.cli.connection.session import client_of
+from shardlift.cli.display.output import AsJson, print_json, print_table
+from shardlift.cli.options.common import ClusterRef
+from shardlift.errors import UsageError
+from shardlift.hosts.agent import systemd as agent
+from shardlift.text.printed import command
+
+app = typer.Typer(no_args_is_help=True)
+
+_SUDOERS = "/etc/sudoers.d/shardlift"
+
+
+Host = Annotated[str, typer.Argument(help="Name or address of the host, as Shardlift reaches it over SSH.")]
+
+
+@app.command("add")
+def add(
+    context: typer.Context,
+    cluster: ClusterRef,
+    host: Host,
+    *,
+    zone: Annotated[str, typer.Option(help="The zone that the host is in.")],
+    as_json: AsJson = False,
+) -> None:
+    """Register a spare host of an adopted cluster. `migrate` and `replace --with` move nodes there."""
+    hosts = client_of(context).put("clusters", cluster, "spare-hosts", host, body={"zone": zone})
+    _print_spare_hosts(hosts, as_json=as_json)
+
+
+@app.command("list")
+def list_hosts(context: typer.Context, cluster: ClusterRef, *, as_json: AsJson = False) -> None:
+    """List the spare hosts of a cluster."""
+    _print_spare_hosts(client_of(context).get("clusters", cluster, "spare-hosts"), as_json=as_json)
+
+
+@app.command("remove")
+def remove(context: typer.Context, cluster: ClusterRef, host: Host, *, as_json: AsJson = False) -> None:
+    """Forget a spare host. Changes nothing there."""
+    _print_spare_hosts(client_of(context).delete("clusters", cluster, "spare-hosts", host), as_json=as_json)
+
+
+def _print_spare_hosts(hosts: Mapping[str, str], *, as_json: bool) -> None:
+    if as_json:
+        print_json(hosts)
+    else:
+        print_table(["HOST", "ZONE"], sorted(hosts.items()), empty="this cluster has no spare hosts")
+
+
+@app.command()
+def sudoers(
+    *,
+    user: Annotated[str, typer.Option(help="The user that Shardlift logs in as.")] = "ops",
+    as_json: AsJson = False,
+) -> None:
+    """Print the one sudoers line that Shardlift needs on each host, and how to install it."""
+    if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_.-]*", user):
+        raise UsageError(
+            f"{user!r} is not the name of a user", field="user", value=user, remedy="name a user such as ops"
+        )
+    line = f"{user} ALL=(root) NOPASSWD: {agent.AGENT}"
+    commands = (
+        _install("shardlift host agent", "shardlift-host", 755, agent.AGENT),
+        _install(command("shardlift host sudoers --user {}", user), "shardlift", 440, _SUDOERS),
+    )
+    if as_json:
+        print_json({"line": line, "commands": commands})
+        return
+    typer.echo(f"# This line is as good as root, because the agent installs packages. Protect the SSH key of {user}.")
+    typer.echo("# Run these commands for each HOST, as a user who may use sudo there:")
+    for line_of_shell in commands:
+        typer.echo(f"#   {line_of_shell}")
+    typer.echo(f"# Only if sudo requires a terminal there, also add: Defaults:{user} !requiretty")
+    typer.echo(line)
+
+
+def _install(source: str, name: str, mode: int, path: str) -> str:
+    """Return a command that also works where sudo wants a password. `source` prints the file."""
+    copy = command("sudo install -o root -g root -m {} {} {} && rm {}", mode, name, path, name)
+    return source + command(" >{} && scp {} HOST: && ssh -t HOST {}", name, name, copy)
+
+
+@app.command("agent")
+def agent_program(*, as_json: AsJson = False) -> None:
+    """Print the host agent: the one program that Shardlift runs as root on a host."""
+    if as_json:
+        print_json({"path": agent.AGENT, "sha256": agent.digest(), "program": agent.program().decode()})
+    else:
+        sys.stdout.write(agent.program().decode())

@@ -1,0 +1,99 @@
+"""`shardlift image ...`: engine releases, known and fetched."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from shardlift.cli.connection.client import Document
+from shardlift.cli.connection.session import client_of
+from shardlift.cli.display.operations import finished
+from shardlift.cli.display.output import AsJson, print_fields, print_json, print_table, say
+from shardlift.text.readable import size
+
+app = typer.Typer(no_args_is_help=True)
+
+
+@app.command("list")
+def list_(context: typer.Context, as_json: AsJson = False) -> None:
+    """List all images, the most recommended first."""
+    found = client_of(context).get("images")
+    if as_json:
+        print_json(found)
+        return
+    rows = [
+        (
+            one["reference"],
+            one["released"] or "-",
+            one["name"],
+            one["java"],
+            size(one["size_bytes"]),
+            _yes(one["pulled"]),
+            one["image_id"],
+        )
+        for one in found["images"]
+    ]
+    print_table(["IMAGE", "RELEASED", "NAME", "JAVA", "SIZE", "PULLED", "ID"], rows, empty="the catalogue is empty")
+
+
+@app.command("pull")
+def pull(
+    context: typer.Context,
+    image: Annotated[str, typer.Argument(help="`opensearch:2.19.4`, a name or an id.")],
+    as_json: AsJson = False,
+) -> None:
+    """Download the archive of an image, unless it is there already, and verify its digest."""
+    client = client_of(context)
+    finished(client, client.post("images", image, "pull"))
+    _show(client.get("images", image), as_json=as_json)
+
+
+@app.command("add")
+def add(
+    context: typer.Context,
+    file: Annotated[
+        Path,
+        typer.Argument(
+            help="Engine archive (.zip, .tar.gz), a .toml file that describes one, or a package or plugin for hosts."
+        ),
+    ],
+    description: Annotated[str | None, typer.Option(help="Description, one line.")] = None,
+    as_json: AsJson = False,
+) -> None:
+    """Add an image of your own to the catalogue, or a package or plugin to the image that it belongs to."""
+    added = client_of(context).post("images", body={"file": str(file.absolute()), "description": description})
+    _show(added, as_json=as_json)
+
+
+@app.command("refresh")
+def refresh(context: typer.Context, as_json: AsJson = False) -> None:
+    """Report releases that are newer than those of the catalogue. Changes nothing."""
+    found = client_of(context).post("images", "refresh")
+    if as_json:
+        print_json(found)
+        return
+    print_table(
+        ["NEW RELEASE"], [(release,) for release in found["releases"]], empty="the Maven repository lists nothing newer"
+    )
+    if found["releases"]:
+        say("to add one, download its archive, then run `shardlift image add FILE`")
+
+
+def _yes(value: bool) -> str:
+    return "yes" if value else "no"
+
+
+def _show(image: Document, *, as_json: bool) -> None:
+    if as_json:
+        print_json(image)
+        return
+    shown = {"image": image["reference"], "name": image["name"], "id": image["image_id"]}
+    more = {
+        "description": image["description"],
+        "java": image["java"].replace("-", " to "),
+        "released": image["released"],
+    }
+    more |= {"size": size(image["size_bytes"]), "pulled": _yes(image["pulled"])}
+    print_fields(shown | more | {"for hosts": ", ".join(image["extras"]) or "the archive"})

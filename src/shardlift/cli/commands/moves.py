@@ -1,0 +1,140 @@
+"""`shardlift migrate`, `shardlift replace` and `shardlift restart`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from shardlift.cli.commands.tasks import Watch, begin_or_watch
+from shardlift.cli.commands.upgrades import print_report
+from shardlift.cli.connection.session import client_of, session_of
+from shardlift.cli.display.activities import post_watched
+from shardlift.cli.display.output import AsJson, print_json, say
+from shardlift.cli.options.common import ByHand, ClusterRef, Gate, HostCommand, Window, policy_body, types_of
+from shardlift.errors import RefusedError, UsageError
+from shardlift.model.values import listed
+from shardlift.text.readable import some
+
+DryRun = Annotated[bool, typer.Option("--check", help="Only run all checks and the dry run. Changes nothing.")]
+
+
+def migrate(
+    context: typer.Context,
+    cluster: ClusterRef,
+    *,
+    source: Annotated[str, typer.Option("--from", help="Zone that the nodes are in.")],
+    target: Annotated[
+        str, typer.Option("--to", help="New zone. With several (a,b,c), Shardlift spreads the nodes evenly.")
+    ],
+    inst_type: Annotated[str, typer.Option("--type", help="all, data (ess), cold, client or master.")] = "all",
+    gate: Gate = None,
+    window: Window = None,
+    by_hand: ByHand = False,
+    host_command: HostCommand = None,
+    check: DryRun = False,
+    watch: Watch = False,
+    as_json: AsJson = False,
+) -> None:
+    """Move nodes to another zone, or spread them over several, one by one and with their data.
+
+    Nodes of an adopted cluster move to its spare hosts there: see `shardlift host add`.
+    """
+    policy = policy_body(canary=None, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
+    body = {"source": source, "target": target, "inst_type": types_of(inst_type), "policy": policy}
+    if not check:  # the check has a finding
+        nodes = client_of(context).get("clusters", cluster, states=False)["nodes"]
+        if new := [zone for zone in listed(target) if all(node["zone"] != zone for node in nodes)]:
+            say(f"warning: no node of {cluster} is in the zone {some(new)} yet")
+    _begin(context, cluster, "migrate", body, check=check, watch=watch, as_json=as_json)
+
+
+def replace(
+    context: typer.Context,
+    cluster: ClusterRef,
+    node: Annotated[str, typer.Argument(help="Name or id of the node.")],
+    *,
+    no_migrate_data: Annotated[
+        bool,
+        typer.Option(
+            "--no-migrate-data", help="Do not move its data first. The new node gets copies from other nodes."
+        ),
+    ] = False,
+    host: Annotated[
+        str, typer.Option("--with", help="Another host for the node. Its address changes; id and name stay.")
+    ] = "",
+    gate: Gate = None,
+    window: Window = None,
+    by_hand: ByHand = False,
+    host_command: HostCommand = None,
+    check: DryRun = False,
+    watch: Watch = False,
+    as_json: AsJson = False,
+) -> None:
+    """Replace a node by a new one of the same name. For a dead node, add --no-migrate-data."""
+    policy = policy_body(canary=None, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
+    body = {"node": node, "migrate_data": not no_migrate_data, "host": host, "policy": policy}
+    _begin(context, cluster, "replace", body, check=check, watch=watch, as_json=as_json)
+
+
+def restart(
+    context: typer.Context,
+    cluster: ClusterRef,
+    *,
+    node: Annotated[list[str] | None, typer.Option("--node", help="Only this node, by name or id. Repeatable.")] = None,
+    zone: Annotated[str | None, typer.Option("--zone", help="Only the nodes of these zones (a,b).")] = None,
+    inst_type: Annotated[str | None, typer.Option("--type", help="Only these roles, such as data,master.")] = None,
+    reboot: Annotated[
+        bool, typer.Option("--reboot", help="Reboot each host while its node is away, after the script of --run.")
+    ] = False,
+    run: Annotated[
+        Path | None,
+        typer.Option(help="Script that each host runs while its node is away, as the SSH user; for patches, say."),
+    ] = None,
+    canary: Annotated[
+        bool, typer.Option("--canary", help="Restart one node first. It takes no shards until `task approve`.")
+    ] = False,
+    gate: Gate = None,
+    window: Window = None,
+    by_hand: ByHand = False,
+    host_command: HostCommand = None,
+    check: DryRun = False,
+    watch: Watch = False,
+    as_json: AsJson = False,
+) -> None:
+    """Restart nodes one by one, by default all. Copies without a replica move to other nodes first.
+
+    The next node begins when the cluster is stable again. If a script fails, its node starts again, and the task ends.
+    """
+    given = {"node": ",".join(node or ()), "az": zone or "", "role": inst_type or ""}
+    words = [(by, value) for by, value in given.items() if value]
+    if len(words) > 1:
+        raise UsageError(
+            "--node, --zone and --type cannot be combined",
+            field="--" + {"az": "zone", "role": "type"}.get(words[1][0], words[1][0]),
+            value=words[1][1],
+            remedy="give one of these options",
+        )
+    by, value = words[0] if words else ("role", "all")
+    value = types_of(value) if by == "role" else value
+    policy = policy_body(canary=canary, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
+    body = {"by": by, "value": value, "policy": policy, "script": str(run.absolute()) if run else "", "reboot": reboot}
+    _begin(context, cluster, "restart", body, check=check, watch=watch, as_json=as_json)
+
+
+def _begin(
+    context: typer.Context, ref: str, move: str, body: Mapping[str, object], *, check: bool, watch: bool, as_json: bool
+) -> None:
+    client = client_of(context)
+    if check:
+        report = post_watched(client, ref, move, "checks", body=body)
+        if as_json:
+            print_json(report)
+        else:
+            print_report(client, {**report, "move": move})
+        raise typer.Exit(RefusedError.exit_code if report["plan"] is None else 0)
+    say(f"checking {ref} ...")
+    task = post_watched(client, ref, move, body=body)
+    raise typer.Exit(begin_or_watch(session_of(context), task, watch=watch, as_json=as_json))

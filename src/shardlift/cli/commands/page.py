@@ -1,0 +1,40 @@
+"""`shardlift open`: the page in a browser."""
+
+from __future__ import annotations
+
+import os
+import webbrowser
+from typing import Annotated
+
+import typer
+
+from shardlift.cli.connection.session import session_of, user_name
+from shardlift.cli.display.output import AsJson, print_json, say
+from shardlift.errors import UsageError
+
+
+def open_page(
+    context: typer.Context,
+    *,
+    share: Annotated[
+        bool, typer.Option("--share", help="Print a link for colleagues. For a week, it lets them look.")
+    ] = False,
+    as_json: AsJson = False,
+) -> None:
+    """Open the page in your browser, signed in. Without a browser, this prints the link, which works once."""
+    session = session_of(context)
+    client = session.client()
+    if not session.served():
+        raise UsageError("no server runs on this home, and only a server has a page", remedy="run `shardlift serve`")
+    found = client.post("page-links", body={"person": user_name(), "shared": share})
+    if as_json:
+        print_json(found)
+        return
+    typer.echo(found["url"])
+    has_screen = bool(os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY"))
+    if not share and has_screen and webbrowser.open(found["url"]):
+        say("your browser shows the page")
+    elif not share:
+        say("open this link in a browser within ten minutes; it works once")
+    elif found.get("only_here"):
+        say("this link works only on the server's machine; `shardlift docs page#other-machines` says what to do")

@@ -1,0 +1,77 @@
+"""`shardlift reindex`."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from shardlift.cli.connection.client import Client, Document
+from shardlift.cli.connection.session import client_of
+from shardlift.cli.display.operations import finished
+from shardlift.cli.display.output import AsJson, print_findings, print_json, print_table, say, stderr
+from shardlift.cli.display.questions import confirm
+from shardlift.cli.options.common import ClusterRef
+from shardlift.errors import RefusedError
+from shardlift.text.printed import command
+from shardlift.text.readable import size
+
+
+def reindex(
+    context: typer.Context,
+    cluster: ClusterRef,
+    *,
+    image: Annotated[str, typer.Option("--for", help="Image that must open all indices: `elasticsearch:9.2.4`.")],
+    check: Annotated[bool, typer.Option("--check", help="Only show what would happen.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Begin without a question.")] = False,
+    as_json: AsJson = False,
+) -> None:
+    """Rebuild the indices that a newer version cannot open. Ctrl-C ends the work and allows all writes again.
+
+    The new indices have the same documents, mappings, settings and aliases, and the old names lead to them.
+    """
+    client = client_of(context)
+    plan = client.post("clusters", cluster, "reindex", "checks", body={"image": image})
+    if not as_json:
+        _print(plan, image)
+    done = False
+    if plan["rebuilds"] and not check:
+        if not yes:
+            count = len(plan["rebuilds"])
+            again = command("shardlift reindex {} --for {} --yes", cluster, image)
+            confirm(
+                f"Rebuild these {count} indices?", f"this deletes {count} old indices after it has copied them", again
+            )
+        _run(client, client.post("clusters", cluster, "reindex", body={"image": image}))
+        done = True
+    if as_json:
+        print_json(plan | {"done": done})
+    elif done:
+        say(f"{image} can open the new indices")
+    if plan["findings"]:
+        raise typer.Exit(RefusedError.exit_code)
+
+
+def _run(client: Client, operation: Document) -> None:
+    try:
+        finished(client, operation)
+    except KeyboardInterrupt:
+        say("ending the work, and allowing writes again ...")
+        client.delete("operations", operation["operation_id"])
+        say("finished indices stay. Run the command again for the others")
+        raise
+
+
+def _print(plan: Document, image: str) -> None:
+    rows = [
+        (
+            one["index"],
+            one["new"] or "nothing: it has results of ended tasks",
+            None if one["size_bytes"] is None else size(one["size_bytes"]),
+            "refused until the new index is complete" if one["blocks_writes"] else "not affected",
+        )
+        for one in plan["rebuilds"]
+    ]
+    none = f"{image} can open all indices" if not plan["findings"] else "Shardlift can rebuild none of these indices:"
+    print_table(["INDEX", "NEW INDEX", "SIZE", "WRITES"], rows, empty=none)
+    print_findings(plan["findings"], console=stderr())

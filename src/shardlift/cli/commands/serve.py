@@ -1,0 +1,73 @@
+"""`shardlift serve`: the API and the runner in one process."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from shardlift.cli.connection.session import refuse_url
+from shardlift.cli.display.output import AsJson, print_json, say
+
+if TYPE_CHECKING:  # at run time they are imported once the command runs
+    from shardlift.service.service import Service
+
+
+def serve(
+    context: typer.Context,
+    host: Annotated[str | None, typer.Option(help="Address to listen on, by default SHARDLIFT_HOST.")] = None,
+    port: Annotated[int | None, typer.Option(min=0, max=65535, help="Port, 0 for any free one.")] = None,
+    *,
+    tls_cert: Annotated[
+        str | None,
+        typer.Option(help="PEM file with the certificate and its chain, by default SHARDLIFT_TLS_CERT_FILE."),
+    ] = None,
+    tls_key: Annotated[
+        str | None, typer.Option(help="PEM file with the private key, by default SHARDLIFT_TLS_KEY_FILE.")
+    ] = None,
+    as_json: AsJson = False,
+) -> None:
+    """Serve the API and run all tasks, until Ctrl-C. The first start creates a project with a key."""
+    from shardlift.config.settings import load_settings  # noqa: PLC0415 - as above
+    from shardlift.emulator.faults import create_app_with_faults  # noqa: PLC0415 - slow to import
+    from shardlift.server.serve import run  # noqa: PLC0415 - as above
+    from shardlift.text.logs import configure_logs  # noqa: PLC0415 - as above
+
+    refuse_url(context)
+    configure_logs(as_json=not sys.stderr.isatty())
+    options = {"host": host, "port": port, "tls_cert_file": tls_cert, "tls_key_file": tls_key}
+    given = {name: value for name, value in options.items() if value is not None}
+    settings = load_settings(**given)
+
+    async def readied(service: Service, url: str) -> None:
+        _remark(
+            f"Shardlift serves {service.settings.home} at {url}. Ctrl-C stops it; the next start continues its tasks."
+        )
+
+    code = run(settings, readied=readied, make_app=create_app_with_faults)
+    if as_json:
+        print_json({"home": str(settings.home), "status": "stopped"})
+    raise typer.Exit(code)
+
+
+def worker(context: typer.Context, *, as_json: AsJson = False) -> None:
+    """Run tasks beside the servers of the same database, until Ctrl-C. Others continue what it leaves."""
+    from shardlift.config.settings import load_settings  # noqa: PLC0415 - as above
+    from shardlift.server.worker import run_worker  # noqa: PLC0415 - as above
+    from shardlift.text.logs import configure_logs  # noqa: PLC0415 - slow to import
+
+    refuse_url(context)
+    configure_logs(as_json=not sys.stderr.isatty())
+    settings = load_settings()
+    place = f" for the site {settings.site}" if settings.site else ""
+    code = run_worker(settings, lambda: _remark(f"Shardlift works{place}. Ctrl-C stops it; others continue its tasks."))
+    if as_json:
+        print_json({"home": str(settings.home), "status": "stopped"})
+    raise typer.Exit(code)
+
+
+def _remark(text: str) -> None:
+    """Say something to a person at the terminal. Elsewhere, each line on stderr is JSON, and the log has the same."""
+    if sys.stderr.isatty():
+        say(text)

@@ -1,0 +1,174 @@
+"""`shardlift service`: Shardlift as a service of this machine, under systemd and a system user of its own."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import sysconfig
+from importlib import resources
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from shardlift.cli.connection.session import own_server, refuse_url
+from shardlift.cli.display.output import AsJson, print_json, say
+from shardlift.config.home import SYSTEM_HOME, SYSTEM_SETTINGS, write_file
+from shardlift.errors import BusyError, ShardliftError, UsageError
+
+app = typer.Typer(no_args_is_help=True)
+
+_NAME = "shardlift"  # of the service and of its user
+_UNIT = Path("/etc/systemd/system/shardlift.service")
+_SETTINGS = """\
+# Settings of the service, such as SHARDLIFT_PORT=8450. After a change: systemctl restart shardlift
+# The home of the service is always /var/lib/shardlift. `shardlift docs settings` describes all other settings.
+"""
+_TIMEOUT_S = 300
+
+
+@app.command()
+def install(
+    context: typer.Context,
+    *,
+    only_print: Annotated[bool, typer.Option("--print", help="Print the unit, and change nothing.")] = False,
+    as_json: AsJson = False,
+) -> None:
+    """Install and start the service, or update it after an update of Shardlift. Tasks continue."""
+    refuse_url(context)
+    program = Path(sysconfig.get_path("scripts")) / "shardlift"
+    template = resources.files("shardlift.cli").joinpath("templates", _UNIT.name).read_text("utf-8")
+    unit = template.format(program=program, settings=SYSTEM_SETTINGS)
+    if only_print:
+        if as_json:
+            print_json({"path": str(_UNIT), "unit": unit})
+        else:
+            sys.stdout.write(unit)
+        return
+    _require_systemd()
+    _require_program(program)
+    _require_home()
+    _add_user()
+    if not SYSTEM_SETTINGS.exists():
+        write_file(SYSTEM_SETTINGS, _SETTINGS)
+        shutil.chown(SYSTEM_SETTINGS, group=_NAME)
+        SYSTEM_SETTINGS.chmod(0o640)  # it can have secrets
+    write_file(_UNIT, unit)
+    _UNIT.chmod(0o644)
+    _run("systemctl", "daemon-reload")
+    _run("systemctl", "enable", "--quiet", _NAME)
+    _start()
+    server = own_server(SYSTEM_HOME)
+    url = server.name if server else None
+    if as_json:
+        print_json({"path": str(_UNIT), "program": str(program), "settings": str(SYSTEM_SETTINGS), "url": url})
+    else:
+        say(f"the service runs at {url}. `journalctl -u {_NAME}` shows its log, and {SYSTEM_SETTINGS} has its settings")
+
+
+@app.command()
+def remove(context: typer.Context, as_json: AsJson = False) -> None:
+    """Stop the service and remove its unit. Its data, settings and user stay."""
+    refuse_url(context)
+    _require_systemd()
+    if _UNIT.exists():
+        _run("systemctl", "disable", "--quiet", "--now", _NAME)
+        _UNIT.unlink()
+        _run("systemctl", "daemon-reload")
+    kept = {"home": str(SYSTEM_HOME), "settings": str(SYSTEM_SETTINGS), "user": _NAME}
+    if as_json:
+        print_json({"kept": kept})
+    else:
+        say(f"the service is removed. To delete its data too: rm -r {SYSTEM_HOME} {SYSTEM_SETTINGS}; userdel {_NAME}")
+
+
+def _require_systemd() -> None:
+    if not Path("/run/systemd/system").is_dir():
+        raise UsageError(
+            "this machine does not run systemd",
+            remedy="start `shardlift serve` with the service manager that you have; `--print` shows our unit",
+        )
+    if os.geteuid() != 0:
+        raise UsageError("only root can install or remove a service", remedy="repeat the command with sudo")
+
+
+def _require_program(program: Path) -> None:
+    """Raise UsageError unless every user can run this installation of Shardlift."""
+    from shardlift.hosts.local.users import OTHERS  # noqa: PLC0415 - slow to import
+
+    for path in (program, Path(sys.executable), Path(__file__)):
+        blocked = OTHERS.blocked_at(path)
+        if blocked is not None:
+            raise UsageError(
+                f"the service runs as the user {_NAME}, who cannot open {blocked}",
+                field="program",
+                value=str(path),
+                remedy="install Shardlift where all users can run it; `shardlift docs production` has the commands",
+            )
+
+
+def _require_home() -> None:
+    """Raise an error if the home is not free for the service. systemd gives it to the service's user."""
+    if (os.environ.get("SHARDLIFT_HOME") or str(SYSTEM_HOME)) != str(SYSTEM_HOME):
+        raise UsageError(
+            f"the home of the service is always {SYSTEM_HOME}",
+            field="SHARDLIFT_HOME",
+            value=os.environ["SHARDLIFT_HOME"],
+            remedy=f"unset SHARDLIFT_HOME; to use another disk, mount it at {SYSTEM_HOME}",
+        )
+    if not SYSTEM_HOME.exists() or SYSTEM_HOME.stat().st_uid != 0:
+        return
+    if own_server(SYSTEM_HOME) is not None:
+        raise BusyError(f"root runs `shardlift serve` on {SYSTEM_HOME}", remedy="stop it, then repeat the command")
+    if any(SYSTEM_HOME.glob("nodes/*/*")):
+        raise UsageError(
+            f"{SYSTEM_HOME} has clusters that root created on this machine, and the service cannot run them",
+            field="SHARDLIFT_HOME",
+            value=str(SYSTEM_HOME),
+            remedy="delete them with `shardlift cluster delete`; or keep them in another home:"
+            f" stop their engines, then `mv {SYSTEM_HOME} {SYSTEM_HOME}-root`",
+        )
+
+
+def _add_user() -> None:
+    from shardlift.hosts.local.users import find_user  # noqa: PLC0415 - as above
+
+    if find_user(_NAME) is None:
+        place = ("--home-dir", str(SYSTEM_HOME), "--no-create-home", "--shell", "/usr/sbin/nologin")
+        _run("useradd", "--system", "--user-group", *place, _NAME)
+
+
+def _start() -> None:
+    """Start the service, or restart it with the present program. Raises ShardliftError with the end of its log."""
+    try:
+        _run("systemctl", "restart", _NAME)
+    except ShardliftError:
+        log = _run("journalctl", "--unit", _NAME, "--identifier", _NAME, "--lines", "3", "--output", "cat")
+        raise ShardliftError(
+            f"the service does not start; its log ends with:\n{log}",
+            remedy=f"remove the cause, often a setting in {SYSTEM_SETTINGS}, then repeat the command",
+        ) from None
+
+
+def _run(*command: str) -> str:
+    """Run a program of the system and return its output. Raises ShardliftError if it fails."""
+    path = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"  # an ordinary PATH lacks useradd
+    program = shutil.which(command[0], path=path)
+    if program is None:
+        raise ShardliftError(f"this machine has no program {command[0]}", remedy="install it, then repeat the command")
+    done = subprocess.run(  # noqa: S603  # fixed words
+        [program, *command[1:]],
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=_TIMEOUT_S,
+    )
+    if done.returncode != 0:
+        raise ShardliftError(
+            f"`{' '.join(command)}` failed: {done.stderr.strip() or f'exit code {done.returncode}'}",
+            remedy="remove the cause, then repeat the command",
+        )
+    return done.stdout.strip()

@@ -1,0 +1,227 @@
+"""`shardlift check` and `shardlift upgrade`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from shardlift.cli.commands.existing import of_known, print_verdict, snapshots, write_report
+from shardlift.cli.commands.tasks import Watch, begin_or_watch
+from shardlift.cli.commands.upgrade_paths import (
+    Reindex,
+    Via,
+    Yes,
+    print_upgrade_path_report,
+    upgrade_by_path,
+    upgrade_path_or_none,
+)
+from shardlift.cli.connection.client import Client, Document
+from shardlift.cli.connection.session import client_of, session_of
+from shardlift.cli.display.activities import post_watched
+from shardlift.cli.display.forecast import print_forecast
+from shardlift.cli.display.operations import pull_for
+from shardlift.cli.display.output import AsJson, print_fields, print_findings, print_json, say
+from shardlift.cli.options.common import ByHand, ClusterRef, Gate, HostCommand, Window, policy_body
+from shardlift.cli.options.completion import cluster_names
+from shardlift.cli.options.login import (
+    ApiKeyFile,
+    Ca,
+    ClientCert,
+    Fingerprint,
+    Insecure,
+    PasswordFile,
+    TokenFile,
+    User,
+    access_of,
+)
+from shardlift.errors import RefusedError, UsageError
+from shardlift.model import Strategy
+from shardlift.text.printed import named, printable
+from shardlift.text.readable import image_name
+
+ClusterOrUrl = Annotated[
+    str, typer.Argument(help="Name or id of the cluster, or the URL of any existing one.", autocompletion=cluster_names)
+]
+Report = Annotated[Path | None, typer.Option(help="Write the result to this HTML file, too.")]
+To = Annotated[str, typer.Option("--to", help="Target image: `opensearch:3.4.0`, a name or an id.")]
+How = Annotated[Strategy | None, typer.Option(help="Upgrade strategy, by default that of the cluster.")]
+BatchSize = Annotated[int, typer.Option(min=1, help="Largest number of nodes to upgrade at the same time.")]
+BackupCheck = Annotated[
+    bool, typer.Option("--backup-check", help="Refuse the upgrade unless every index is in a snapshot.")
+]
+Canary = Annotated[
+    bool | None,
+    typer.Option(
+        "--canary/--no-canary",
+        help="Upgrade one node first. It takes no shards until `task approve`. Default for adopted clusters.",
+    ),
+]
+Commands = Annotated[
+    bool, typer.Option("--commands", help="Print all requests and commands of the upgrade, in order. Start nothing.")
+]
+Rehearse = Annotated[
+    bool | None,
+    typer.Option(
+        "--rehearse/--no-rehearse",
+        help="Over SSH: first start a copy of each node with the target. By default, `upgrade` does this.",
+    ),
+]
+LoadCheck = Annotated[bool, typer.Option("--load-check", help="Refuse the upgrade while the nodes are under load.")]
+
+
+def check(
+    context: typer.Context,
+    cluster: ClusterOrUrl,
+    *,
+    to: To,
+    strategy: How = None,
+    batch_size: BatchSize = 1,
+    backup_check: BackupCheck = False,
+    load_check: LoadCheck = False,
+    canary: Canary = None,
+    rehearse: Rehearse = None,
+    via: Via = None,
+    user: User = None,
+    password_file: PasswordFile = None,
+    api_key_file: ApiKeyFile = None,
+    token_file: TokenFile = None,
+    client_cert: ClientCert = None,
+    ca: Ca = None,
+    fingerprint: Fingerprint = None,
+    insecure: Insecure = False,
+    report: Report = None,
+    as_json: AsJson = False,
+) -> None:
+    """Run all checks and the dry run of the whole plan. Changes nothing. Exit code 3 if a rule forbids the upgrade.
+
+    With a URL, such as https://node:9200, this checks a cluster that Shardlift does not know, and stores nothing.
+
+    If one upgrade is not enough, this also shows the upgrade path that `upgrade` offers.
+    """
+    client = client_of(context)
+    body: Document = {"image": to, "strategy": strategy, "batch_size": batch_size, "backup_check": backup_check}
+    if ":" in cluster:  # no name has one, and people forget https://
+        if rehearse:
+            raise UsageError(
+                "Shardlift rehearses only on hosts that it can log in to",
+                field="--rehearse",
+                value=cluster,
+                remedy="run `shardlift cluster adopt NAME URL --ssh USER@`, then check NAME",
+            )
+        access = access_of(
+            cluster, user=user, password_file=password_file, api_key_file=api_key_file, token_file=token_file,
+            client_cert=client_cert, ca=ca, fingerprint=fingerprint, insecure=insecure,
+        )  # fmt: skip
+        asked = access | body | {"strategy": strategy or Strategy.AUTO}
+        raise typer.Exit(_check_url(client, asked, report, as_json=as_json))
+    body |= {"via": via or [], "load_check": load_check, "rehearse": rehearse, "policy": {"canary": canary}}
+    found = post_watched(client, cluster, "checks", body=body)
+    path = upgrade_path_or_none(client, cluster, body)
+    if as_json:
+        print_json(found | {"route": path})
+    else:
+        print_report(client, found)
+        if path is not None:
+            print_upgrade_path_report(path)
+    if report is not None:
+        write_report(of_known(client, cluster, found, path), report)
+    if found["plan"] is None:
+        raise typer.Exit(RefusedError.exit_code)
+
+
+def _check_url(client: Client, body: Document, file: Path | None, *, as_json: bool) -> int:
+    found = client.post("checks", body=body)
+    if as_json:
+        print_json(found)
+    else:
+        print_verdict(found)
+    if file is not None:
+        write_report(found, file)
+    return RefusedError.exit_code if found["plan"] is None else 0
+
+
+def upgrade(
+    context: typer.Context,
+    cluster: ClusterRef,
+    *,
+    to: To,
+    strategy: How = None,
+    batch_size: BatchSize = 1,
+    backup_check: BackupCheck = False,
+    load_check: LoadCheck = False,
+    canary: Canary = None,
+    rehearse: Rehearse = None,
+    gate: Gate = None,
+    window: Window = None,
+    via: Via = None,
+    by_hand: ByHand = False,
+    host_command: HostCommand = None,
+    reindex: Reindex = False,
+    commands: Commands = False,
+    yes: Yes = False,
+    watch: Watch = False,
+    as_json: AsJson = False,
+) -> None:
+    """Run all checks, then upgrade all nodes of a cluster.
+
+    If one upgrade is not enough, or with --via, this shows an upgrade path of several hops and asks before it starts.
+    """
+    session, client = session_of(context), client_of(context)
+    policy = policy_body(canary=canary, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
+    body: Document = {"image": to, "strategy": strategy, "batch_size": batch_size, "backup_check": backup_check}
+    body |= {"via": via or [], "load_check": load_check, "rehearse": rehearse, "policy": policy, "reindex": reindex}
+    if commands:
+        print_runbook(client.post("clusters", cluster, "runbook", body=body), as_json=as_json)
+        return
+    path = upgrade_path_or_none(client, cluster, body)
+    if path is not None:
+        raise typer.Exit(upgrade_by_path(session, cluster, body, path, yes=yes, watch=watch, as_json=as_json))
+    pull_for(client, cluster, to)
+    say(f"checking {cluster} ...")
+    task = post_watched(client, cluster, "upgrade", body=body)
+    raise typer.Exit(begin_or_watch(session, task, watch=watch, as_json=as_json))
+
+
+def print_runbook(found: Document, *, as_json: bool) -> None:
+    """Print requests and commands, for a change request or for a person. Each node has its own heading."""
+    if as_json:
+        print_json(found)
+        return
+    heading: str | None = None
+    for action in found["actions"]:
+        if action["node"] != heading:
+            after = "Before the first node" if heading is None else "After the last node"
+            title = named(action["node"]) if action["node"] else after
+            typer.echo(f"## {title}\n" if heading is None else f"\n## {title}\n")
+            heading = action["node"]
+        where = named(action["where"]) if action["where"] == action["node"] else action["where"]
+        typer.echo(printable(f"- {where}: {action['command']}"))
+        if action["until"]:
+            typer.echo(printable(f"  until {action['until']}"))
+
+
+def print_report(client: Client, report: Document) -> None:
+    """Findings, dry run and plan, for a person."""
+    fields = {"image": image_name(client.get("images", report["image_id"])), "strategy": report["strategy"]}
+    print_fields(fields | {"findings": len(report["findings"])})
+    print_findings(report["findings"])
+    for change in report["file_changes"]:
+        nodes, host = ", ".join(change["nodes"]), change.get("new_host")
+        what = f"write this file on {host}, the new host of {nodes}" if host else f"change this file on {nodes}"
+        typer.echo(f"\nShardlift will {printable(what)}:")
+        for line in change["diff"].splitlines():
+            typer.echo(f"  {printable(line)}")
+    if report["forecast"] is not None:
+        print_forecast(report["forecast"], report["plan"])
+    about = {"snapshots": snapshots(report)} if report["snapshots"] else {}
+    about |= {"read first": report["read_first"]} if report["read_first"] else {}
+    if about:
+        print_fields(about)
+    if report["plan"] is None:
+        say("a rule forbids it: see the findings marked `block`")
+        return
+    if report["forecast"] is None:
+        say("the plan is empty, because all nodes run the target already")
+    say("no rule forbids it; nothing was changed")

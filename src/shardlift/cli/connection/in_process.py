@@ -1,0 +1,189 @@
+"""The application of `shardlift serve` inside a command, for a home that no server serves."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import socket
+import threading
+from collections.abc import Callable, Coroutine
+from contextlib import AsyncExitStack, suppress
+from importlib import import_module
+from typing import Any, TypeVar
+from urllib.parse import unquote
+
+from starlette.routing import Match
+from starlette.types import Message, Scope
+
+from shardlift.cli.connection.client import MEANWHILE_S
+from shardlift.cli.connection.session import own_server, user_name
+from shardlift.cli.display.output import say
+from shardlift.config.settings import load_settings
+from shardlift.server import native
+from shardlift.server.backends import open_home_service
+from shardlift.server.bare_app import bare_app
+from shardlift.service.service import Service
+from shardlift.text.logs import configure_logs, only_warnings
+
+T = TypeVar("T")
+
+
+class InProcess:
+    """Answers requests as the server would answer the owner of the home.
+
+    The event loop runs only during a request or a `sleep`. So tasks make progress only while the command waits for
+    them.
+    """
+
+    name = "this command"
+
+    def __init__(self) -> None:
+        configure_logs()
+        only_warnings()  # the command itself reports everything else
+        self._runner = asyncio.Runner()
+        self._open = AsyncExitStack()
+        self._work: _Work | None = None
+        try:
+            self._service = self._run(self._open.enter_async_context(open_home_service(load_settings())))
+            self._app = _OnDemand(self._service)
+        except BaseException:
+            self.close()
+            raise
+
+    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run the work to its end. Raise KeyboardInterrupt after Ctrl-C, also if the work ignores its cancellation.
+
+        `asyncio.Runner` loses Ctrl-C then: a part of the work may end at the moment at which it is cancelled.
+        """
+        loop = self._runner.get_loop()
+        task = loop.create_task(work)
+        pressed = threading.Event()
+
+        def interrupt(*_: object) -> None:
+            pressed.set()
+            loop.call_soon_threadsafe(task.cancel)
+
+        in_main = threading.current_thread() is threading.main_thread()  # only there can signals have handlers
+        before = signal.signal(signal.SIGINT, interrupt) if in_main else None
+        try:
+            return loop.run_until_complete(task)
+        finally:
+            if in_main:
+                signal.signal(signal.SIGINT, before)
+            if pressed.is_set():
+                raise KeyboardInterrupt
+
+    def send(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
+        return self._run(self._app.answer(method, path, body or b""))
+
+    def send_slow(self, path: str, body: bytes, meanwhile: Callable[[], None]) -> tuple[int, bytes]:
+        sent = self._runner.get_loop().create_task(self._app.answer("POST", path, body))
+        try:
+            while not self._run(asyncio.wait({sent}, timeout=MEANWHILE_S))[0]:
+                meanwhile()
+        finally:
+            if sent.cancel():  # after Ctrl-C, it undoes what it has begun
+                self._run(asyncio.wait({sent}))
+        return sent.result()
+
+    def sleep(self, seconds: float) -> None:
+        self._run(asyncio.sleep(seconds))
+
+    def begin_work(self, cluster_id: str, *, path: bool) -> None:
+        """Run the cluster's tasks from now on, and with `path` also the next hops of its upgrade path."""
+        self._work = self._run(_Work.begun(self._service, cluster_id, path=path))
+
+    def finish_work(self) -> None:
+        """Restore what ended tasks have changed."""
+        if self._work is not None:
+            self._run(self._work.finish())
+
+    def stop_work(self) -> None:
+        """Stop at once. A RUNNING task stays as it is, and the next process continues it."""
+        if self._work is not None:
+            self._run(self._work.stop())
+            self._work = None
+
+    def close(self) -> None:
+        with suppress(KeyboardInterrupt):  # Ctrl-C a second time ends at once what is still open
+            self.stop_work()
+            self._run(self._open.aclose())
+        self._runner.close()
+
+
+class _OnDemand:
+    """The app, which gets its routes when a request needs them. All of them would take more time than most commands."""
+
+    def __init__(self, service: Service) -> None:
+        self._app = bare_app(service)
+        self._app.state.logs_errors = False
+        self._parts = [*native.PARTS, "shardlift.emulator.faults"]
+        self._server = service.settings.host, service.settings.port
+
+    async def answer(self, method: str, address: str, body: bytes) -> tuple[int, bytes]:
+        """Return the status and the body. It calls the app itself, because an HTTP client is slow to import."""
+        scope, routes = self._scope(method, address, len(body)), self._app.router.routes
+        while self._parts and not any(route.matches(scope)[0] is Match.FULL for route in routes):
+            routes.extend(import_module(self._parts.pop(0)).router.routes)
+        request: asyncio.Queue[Message] = asyncio.Queue()  # stays empty after the body: this client never leaves
+        request.put_nowait({"type": "http.request", "body": body})
+        sent: list[Message] = []
+
+        async def send(message: Message) -> None:
+            sent.append(message)
+
+        await self._app(scope, request.get, send)
+        return sent[0]["status"], b"".join(message.get("body", b"") for message in sent)
+
+    def _scope(self, method: str, address: str, body_bytes: int) -> Scope:
+        path, _, query = address.partition("?")
+        headers = {b"x-auth-token": self._app.state.owner_token, b"x-shardlift-user": user_name()}
+        if body_bytes:
+            headers[b"content-length"] = str(body_bytes)
+        return {
+            "type": "http",
+            "method": method,
+            "path": unquote(path),
+            "raw_path": path.encode(),
+            "query_string": query.encode(),
+            "headers": [(name, value.encode("latin-1", "replace")) for name, value in headers.items()],
+            "server": self._server,
+            "client": (socket.gethostname(), 0),
+        }
+
+
+class _Work:
+    """Runs the tasks of one cluster, as `shardlift serve` does for all.
+
+    The cluster lease decides which process acts. If a server starts meanwhile, it waits for the lease.
+    """
+
+    def __init__(self, service: Service, cluster_id: str) -> None:
+        self._service = service
+        self._cluster_id = cluster_id
+        self._runner = service.runner(mine=self._mine)
+        self._jobs: list[asyncio.Task[None]] = []
+
+    @classmethod
+    async def begun(cls, service: Service, cluster_id: str, *, path: bool) -> _Work:
+        work = cls(service, cluster_id)
+        work._jobs.append(asyncio.create_task(work._runner.run()))
+        if path:
+            work._jobs.append(asyncio.create_task(service.upgrade_paths.run(mine=work._mine)))
+        return work
+
+    def _mine(self, cluster_id: str) -> bool:
+        return cluster_id == self._cluster_id and own_server(self._service.settings.home) is None
+
+    async def finish(self) -> None:
+        await self._runner.finish()
+        if self._mine(self._cluster_id) and self._cluster_id in await self._service.leases.claimable():
+            say(
+                "some settings that the task changed are not restored yet: see the warnings above."
+                " `shardlift serve` continues to restore them"
+            )
+
+    async def stop(self) -> None:
+        for job in self._jobs:
+            job.cancel()
+        await asyncio.gather(*self._jobs, return_exceptions=True)

@@ -1,0 +1,228 @@
+"""One run of the command line: which application answers it, and the profile of this home."""
+
+from __future__ import annotations
+
+import getpass
+import json
+import os
+import ssl
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import typer
+
+from shardlift.cli.connection.client import Application, Client, Server
+from shardlift.cli.display.output import say
+from shardlift.config.home import as_owner, default_home, home_named
+from shardlift.errors import UsageError
+from shardlift.system.start_mark import start_mark
+
+if TYPE_CHECKING:  # at run time they are imported where they are needed: most commands only ask a server
+    from shardlift.cli.connection.in_process import InProcess
+    from shardlift.model.requests import Credentials
+
+HERE = (
+    "no `shardlift serve` runs on this home, so this command does the work itself."
+    " If you close the terminal, the work stops, even while a node is down"
+)
+_USUAL_VARIABLES = {"SHARDLIFT_HOME", "SHARDLIFT_URL", "SHARDLIFT_TOKEN", "SHARDLIFT_CLUSTER_PASSWORD"}
+
+
+class Home:
+    """Sends requests to the server of this home. While none runs, this process answers them itself.
+
+    Once this process has begun to do so, it stays with that: it may hold the lease of a cluster. `alone`: this process
+    answers from the beginning.
+    """
+
+    name = "the server of this home"
+
+    def __init__(self, folder: Path, *, alone: bool = False) -> None:
+        self._folder = folder
+        self._alone = alone
+        self._here: InProcess | None = None
+        self._cluster: tuple[str, bool] | None = None
+
+    def served(self) -> bool:
+        """Return whether a server does the work."""
+        return own_server(self._folder) is not None
+
+    def send(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
+        return self._application().send(method, path, body)
+
+    def send_slow(self, path: str, body: bytes, meanwhile: Callable[[], None]) -> tuple[int, bytes]:
+        return self._application().send_slow(path, body, meanwhile)
+
+    def _application(self) -> Application:
+        server = None if self._alone or self._here is not None else own_server(self._folder)
+        return server or self._in_process()
+
+    def sleep(self, seconds: float) -> None:
+        (self._here.sleep if self._here else time.sleep)(seconds)
+
+    @contextmanager
+    def working(self, cluster_id: str, *, path: bool = False) -> Iterator[None]:
+        """Run the cluster's tasks while no server does; with `path`, also the next hops of its upgrade path."""
+        self._cluster = (cluster_id, path)
+        if self._here is not None:
+            self._here.begin_work(cluster_id, path=path)
+        try:
+            yield
+            if self._here is not None:
+                self._here.finish_work()
+        finally:
+            self._cluster = None
+            if self._here is not None:
+                self._here.stop_work()
+
+    def close(self) -> None:
+        if self._here is not None:
+            self._here.close()
+
+    def _in_process(self) -> InProcess:
+        if self._here is None:
+            from shardlift.cli.connection.in_process import InProcess  # noqa: PLC0415 - slow to import
+
+            self._here = InProcess()
+            if self._cluster is not None:  # the server has ended meanwhile
+                say(HERE)
+                self._here.begin_work(self._cluster[0], path=self._cluster[1])
+        return self._here
+
+
+class Session:
+    """One run of the command line. `application` answers all requests, by default --url or the home."""
+
+    def __init__(self, application: Application | None = None) -> None:
+        self.url: str | None = None
+        self._application = application
+
+    @property
+    def folder(self) -> Path:
+        """Return the home."""
+        given = os.environ.get("SHARDLIFT_HOME")
+        return home_named(given) if given else default_home()
+
+    def client(self, *, alone: bool = False) -> Client:
+        """Return a client of the server at --url, or of this home. Raises UsageError without a token for that URL."""
+        if self._application is None:
+            _warn_of_misspelled()
+            self._application = Home(self.folder, alone=alone) if self.url is None else self._server(self.url)
+        return Client(self._application)
+
+    def served(self) -> bool:
+        """Return whether a server runs the tasks, so that this command need not."""
+        return not isinstance(self._application, Home) or self._application.served()
+
+    @contextmanager
+    def working(self, cluster_id: str, *, path: bool = False) -> Iterator[None]:
+        """Run the cluster's tasks while no server does (see `Home.working`)."""
+        with self._application.working(cluster_id, path=path) if isinstance(self._application, Home) else nullcontext():
+            yield
+
+    def close(self) -> None:
+        if isinstance(self._application, Home):
+            self._application.close()
+
+    def _server(self, url: str) -> Server:
+        token = os.environ.get("SHARDLIFT_TOKEN")
+        if not token:
+            profile = stored_credentials(self.folder)
+            from shardlift.model.values.addresses import web_url  # noqa: PLC0415 - as above
+
+            with suppress(ValueError):  # `Server` explains it
+                url = web_url(url)
+            if profile is None or profile.url.rstrip("/") != url:  # other servers must not see it
+                raise UsageError(
+                    f"there is no token for {url}",
+                    remedy="set SHARDLIFT_TOKEN to the token that `shardlift credentials` shows on the server",
+                )
+            token = profile.token
+        if not token.isascii() or not token.isprintable():  # http.client would put it into its error, and so into a log
+            raise UsageError(
+                "the token has characters that no token has, such as a line break",
+                field="SHARDLIFT_TOKEN",
+                remedy="set SHARDLIFT_TOKEN to the token that `shardlift credentials` shows on the server",
+            )
+        tls = None
+        if os.environ.get("SHARDLIFT_TLS_CA_FILE"):
+            from shardlift.config.settings import load_settings  # noqa: PLC0415 - slow to import, and rarely needed
+            from shardlift.system.tls import client_context  # noqa: PLC0415 - as above
+
+            tls = client_context(load_settings())
+        return Server(url, {"X-Auth-Token": token}, tls)
+
+
+def _warn_of_misspelled() -> None:
+    """Warn about SHARDLIFT_HOM, with which a command would ask the server of another home."""
+    if any(name.startswith("SHARDLIFT_") and name not in _USUAL_VARIABLES for name in os.environ):
+        from shardlift.config.settings import warn_of_unknown  # noqa: PLC0415 - slow to import, and rarely needed
+
+        warn_of_unknown(os.environ)
+
+
+def session_of(context: typer.Context) -> Session:
+    found = context.obj
+    assert isinstance(found, Session)
+    return found
+
+
+def client_of(context: typer.Context, *, alone: bool = False) -> Client:
+    """Return the client of this run (see `Session.client`)."""
+    return session_of(context).client(alone=alone)
+
+
+def refuse_url(context: typer.Context) -> None:
+    """Raise UsageError for --url: the command works on this machine only."""
+    url = session_of(context).url
+    if url is not None:
+        raise UsageError(
+            f"`{context.command_path}` cannot use --url, because it works on this machine only",
+            field="--url",
+            value=url,
+            remedy="run it without --url and without SHARDLIFT_URL",
+        )
+
+
+def own_server(folder: Path) -> Server | None:
+    """Return the server of this home, None when no server runs."""
+    try:
+        with as_owner(folder):
+            said = json.loads((folder / "serve.json").read_text("utf-8"))
+        pid, mark, address, token = int(said["pid"]), said["mark"], str(said["address"]), str(said["owner_token"])
+    except (OSError, ValueError, KeyError, TypeError):
+        return None
+    if start_mark(pid) != mark:  # after a `kill -9` of the server, another process can get its pid
+        return None
+    tls = ssl.create_default_context()
+    # The process with this pid listens at this address of our own machine, so its certificate need not prove that.
+    tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+    return Server(address, {"X-Auth-Token": token, "X-Shardlift-User": user_name()}, tls, own=True)
+
+
+def user_name() -> str:
+    try:
+        return getpass.getuser()
+    except (OSError, KeyError):  # an id without a name
+        return str(os.getuid())
+
+
+def stored_credentials(folder: Path) -> Credentials | None:
+    """Return the profile of the home, None if there is none yet. Raise UsageError if its file cannot be used."""
+    from shardlift.service.home.profile import profile_of  # noqa: PLC0415 - slow to import, needed by few commands
+
+    with as_owner(folder):
+        return profile_of(folder / "credentials.toml")
+
+
+def next_step(session: Session, command: str) -> str:
+    """Return the next command for a person who has just started a task. `command` follows the task."""
+    if session.served():
+        return f"follow it with `{command}`"
+    return (
+        "no `shardlift serve` runs on this home, so the work goes on only while a terminal watches it. If none"
+        f" does, start a server, or run `{command}`, which does the work itself"
+    )

@@ -1,0 +1,88 @@
+"""Ctrl-C while a command follows a task. If the command does the work itself, it first brings stopped nodes back."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+from shardlift.cli.connection.client import Client, Document
+from shardlift.cli.connection.session import Session
+from shardlift.cli.display.output import say
+from shardlift.cli.display.progress import changes, task_view
+from shardlift.errors import ShardliftError
+from shardlift.model import StepStatus, SubStep, TaskStatus
+from shardlift.model.sub_step import STOPPING
+from shardlift.model.wait import FOR_PEOPLE
+from shardlift.text.readable import some
+
+
+@contextmanager
+def working(session: Session, cluster_id: str, *, path: bool = False) -> Iterator[None]:
+    """Run the cluster's tasks while no server does. A second Ctrl-C ends this at once."""
+    with session.working(cluster_id, path=path):
+        try:
+            yield
+        except KeyboardInterrupt:
+            if not session.served():
+                with suppress(ShardliftError):  # `what_is_left` names the nodes
+                    _bring_back(session.client(), cluster_id)
+            raise
+
+
+def what_is_left(session: Session, cluster_id: str | None, command: str, end: str) -> str:
+    """Return what Ctrl-C did, and the next command: `command` follows the task, `end` ends it."""
+    if session.served():
+        return f"the server continues the work; `{command}` shows it again"
+    down = "a node may be down, and "
+    with suppress(ShardliftError, KeyboardInterrupt):
+        if cluster_id is not None:
+            names = [name for task in _newest(session.client(), cluster_id) for name in _may_be_down(task)]
+            down = f"{some(names)} may be down, and " if names else "it leaves no node stopped, but "
+    return (
+        f"the work has stopped: {down}the cluster settings stay changed."
+        f" `{command}` continues the work. `{end}` ends it and restores the settings"
+    )
+
+
+def _bring_back(client: Client, cluster_id: str) -> None:
+    """Follow the task until its nodes are in the cluster again, or until that needs a person."""
+    for task in _newest(client, cluster_id):
+        names = _away(task)
+        if not names:
+            return
+        say(f"Shardlift first brings {some(names)} back into the cluster. Press Ctrl-C again to stop at once")
+        seen = {(row["node"], row["order"]) for row in task["steps"] if row["status"] == StepStatus.SUCCESS}
+        with task_view() as view:
+            for now in changes(client, task, rest=False):
+                view.show({**now, "steps": [row for row in now["steps"] if (row["node"], row["order"]) not in seen]})
+                if not _away(now):
+                    return
+
+
+def _newest(client: Client, cluster_id: str) -> list[Document]:
+    tasks: list[Document] = client.get("clusters", cluster_id, "tasks", limit=1)["tasks"]
+    return tasks
+
+
+def _away(task: Document) -> list[str]:
+    """Return the nodes that the task has stopped, and will bring back without a person."""
+    if task["status"] != TaskStatus.RUNNING or (task["waits"] and task["waits"]["kind"] in FOR_PEOPLE):
+        return []
+    stopped = (
+        row["node"]
+        for row in task["steps"]
+        if row["order"] == SubStep.NODE_SHUTDOWN
+        and (row["status"] == StepStatus.SUCCESS or row["progress"].get("waiting_for") == STOPPING)
+    )
+    back = _done(task, SubStep.CLUSTER_REJOIN)
+    return [name for name in stopped if name not in back]
+
+
+def _may_be_down(task: Document) -> list[str]:
+    stops = (row for row in task["steps"] if row["order"] == SubStep.NODE_SHUTDOWN)
+    started = _done(task, SubStep.NODE_START)
+    return [row["node"] for row in stops if row["status"] != StepStatus.WAITING and row["node"] not in started]
+
+
+def _done(task: Document, step: SubStep) -> set[str]:
+    return {row["node"] for row in task["steps"] if row["order"] == step and row["status"] == StepStatus.SUCCESS}

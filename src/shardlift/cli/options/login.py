@@ -1,0 +1,157 @@
+"""Options for the login to an existing cluster. No secret is ever an argument, because everyone can read those."""
+
+from __future__ import annotations
+
+import base64
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from shardlift.cli.connection.client import Document
+from shardlift.cli.display.output import say
+from shardlift.cli.display.questions import at_terminal
+from shardlift.cli.options.tokens import api_key_of, token_of
+from shardlift.config.reading import content_of, secret_of
+from shardlift.errors import UsageError
+
+User = Annotated[str | None, typer.Option(help="User of an existing cluster. Shardlift asks for the password.")]
+PasswordFile = Annotated[str | None, typer.Option(help="File with the password of --user; - for standard input.")]
+ApiKeyFile = Annotated[str | None, typer.Option(help="File with an encoded API key; - for standard input.")]
+TokenFile = Annotated[str | None, typer.Option(help="File with a bearer token; - for standard input.")]
+ClientCert = Annotated[Path | None, typer.Option(help="PEM file with a client certificate and its private key.")]
+Ca = Annotated[Path | None, typer.Option(help="PEM file of the authority that signed the cluster's certificates.")]
+Fingerprint = Annotated[str | None, typer.Option(help="SHA-256 of the one certificate to trust, instead of --ca.")]
+Ssh = Annotated[
+    str | None,
+    typer.Option(metavar="USER@", help="Let Shardlift work on the cluster's hosts over SSH, as this user."),
+]
+SudoPasswordFile = Annotated[
+    str | None, typer.Option(help="File with the password that sudo wants on the hosts; - for standard input.")
+]
+Insecure = Annotated[bool, typer.Option("--insecure", help="Accept any certificate. Others could read the login.")]
+
+
+def access_of(
+    urls: str,
+    *,
+    user: str | None,
+    password_file: str | None,
+    api_key_file: str | None,
+    token_file: str | None,
+    client_cert: Path | None,
+    ca: Path | None,
+    fingerprint: str | None,
+    insecure: bool,
+) -> Document:
+    """Return the access as the API expects it. Reads the secrets, and raises UsageError if one is missing."""
+    for url in urls.split(","):
+        if "@" in url:
+            raise UsageError(
+                "the URL has a login, and everyone on this machine can read the arguments of a command",
+                field="URL",
+                remedy="give the user with --user; Shardlift asks for the password",
+            )
+    _refuse_password(user, "--user", "Shardlift asks for the password, or reads it from --password-file")
+    logins = {"--user": user, "--api-key-file": api_key_file, "--token-file": token_file}
+    given = [name for name, value in logins.items() if value is not None]
+    if len(given) > 1:
+        raise UsageError(f"{given[0]} and {given[1]} are different logins", field=given[1], remedy="give one of them")
+    return {
+        "urls": urls.split(","),
+        "authorization": _authorization(user, password_file, api_key_file, token_file),
+        "client_pem": None if client_cert is None else _pem(client_cert, "--client-cert"),
+        "ca_pem": None if ca is None else _pem(ca, "--ca"),
+        "fingerprint": fingerprint,
+        "unverified": insecure,
+    }
+
+
+def ssh_login(ssh: str | None, sudo_password_file: str | None) -> Document | None:
+    """Return the login on the hosts as the API expects it. `ssh` is `USER@`, or `@` for the user in ~/.ssh/config."""
+    if ssh is None:
+        if sudo_password_file is not None:
+            raise UsageError(
+                "a sudo password is only for hosts that Shardlift logs in to",
+                field="--sudo-password-file",
+                value=sudo_password_file,
+                remedy="add --ssh USER@",
+            )
+        return None
+    _refuse_password(ssh.partition("@")[0], "--ssh", "Shardlift logs in with your SSH keys")
+    if not ssh.endswith("@"):
+        raise UsageError(
+            f"--ssh {ssh} is not a user with an @ behind it",
+            field="--ssh",
+            value=ssh,
+            remedy="give `--ssh ops@`; the cluster itself says which hosts it has",
+        )
+    password = _secret(sudo_password_file, "--sudo-password-file", "SHARDLIFT_SUDO_PASSWORD")
+    return {"user": ssh[:-1] or None, "sudo_password": password}
+
+
+def _refuse_password(user: str | None, option: str, instead: str) -> None:
+    """Raise UsageError for `USER:PASSWORD`, as curl takes it. No user's name has a colon."""
+    if user is not None and ":" in user:
+        raise UsageError(
+            f"{option} has a password, and everyone on this machine can read the arguments of a command",
+            field=option,
+            remedy=f"give only the user; {instead}",
+        )
+
+
+def _authorization(
+    user: str | None, password_file: str | None, api_key_file: str | None, token_file: str | None
+) -> str | None:
+    """Return the HTTP header. The environment may have the secret of each kind, too."""
+    if user is not None:
+        password = _secret(password_file, "--password-file", "SHARDLIFT_CLUSTER_PASSWORD")
+        if password is None:
+            password = _ask(user)
+        return f"Basic {base64.b64encode(f'{user}:{password}'.encode()).decode()}"
+    if key := _secret(api_key_file, "--api-key-file", "SHARDLIFT_CLUSTER_API_KEY", api_key_of):
+        return f"ApiKey {key}"
+    token = _secret(token_file, "--token-file", "SHARDLIFT_CLUSTER_TOKEN", token_of)
+    return f"Bearer {token}" if token else None
+
+
+def _ask(user: str) -> str:
+    if not at_terminal():
+        raise UsageError(
+            f"nobody can type the password of {user}",
+            field="--user",
+            value=user,
+            remedy="give --password-file FILE, or set SHARDLIFT_CLUSTER_PASSWORD",
+        )
+    return str(typer.prompt(f"Password of {user}", hide_input=True, err=True))
+
+
+def _secret(
+    file: str | None, option: str, variable: str, read: Callable[[bytes, str, str], str] = secret_of
+) -> str | None:
+    if file is None:
+        value = os.environ.get(variable) or None
+        if value is None or read is secret_of:  # whoever sets a variable means each character of it
+            return value
+        return read(value.encode(errors="surrogateescape"), variable, variable)
+    name = "standard input" if file == "-" else file
+    secret = read(content_of(file, option), name, option)
+    if secret[0] == secret[-1] and secret[0] in "\"'" and len(secret) > 1:
+        say(f"warning: the secret in {name} begins and ends with {secret[0]}. Shardlift takes that for a part of it")
+    return secret
+
+
+def _pem(file: Path, option: str) -> str:
+    from shardlift.system.pem import pem_of  # noqa: PLC0415  (slow to import, and few commands get a certificate)
+
+    try:
+        return pem_of(content_of(file, option), str(file))
+    except ValueError as error:
+        raise UsageError(
+            f"{file} has no usable certificate: {error}",
+            field=option,
+            value=str(file),
+            remedy="give a PEM file; Elasticsearch writes config/certs/http_ca.crt",
+        ) from None

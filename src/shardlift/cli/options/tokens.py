@@ -1,0 +1,63 @@
+"""API keys and tokens in the forms in which the engines hand them out: bare, with their type, or as a JSON answer."""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+from typing import Any
+
+from shardlift.config.reading import secret_of, text_of
+from shardlift.errors import UsageError
+
+_TYPE = re.compile(r"(?:authorization: *)?(?:apikey|bearer) +", re.IGNORECASE)
+_SENDABLE = re.compile(r"[!-~]+")  # what a header may contain, without spaces
+
+
+def api_key_of(content: bytes, file: str, field: str) -> str:
+    """Return the encoded API key. `content` may be the answer of `POST /_security/api_key`, or `id:api_key`."""
+    answer = _answer(content)
+    if answer is None:
+        key = _bare(content, file, field)
+    elif isinstance(answer.get("encoded"), str):
+        return str(answer["encoded"])
+    elif {"id", "api_key"} <= answer.keys():
+        key = f"{answer['id']}:{answer['api_key']}"
+    else:
+        raise _unusable(file, field, "it is JSON without `encoded`, or `id` and `api_key`")
+    return base64.b64encode(key.encode()).decode() if ":" in key else key
+
+
+def token_of(content: bytes, file: str, field: str) -> str:
+    """Return the bearer token. `content` may be the answer of the call that made it."""
+    answer = _answer(content)
+    if answer is None:
+        return _bare(content, file, field)
+    inner = answer.get("token")
+    token = answer.get("access_token") or (inner.get("value") if isinstance(inner, dict) else inner)
+    if not isinstance(token, str):
+        raise _unusable(file, field, "it is JSON without `access_token` or `token`")
+    return token
+
+
+def _answer(content: bytes) -> dict[str, Any] | None:
+    try:
+        found = json.loads(text_of(content))
+    except ValueError:
+        return None
+    except RecursionError:  # JSON, but no answer of an engine
+        return {}
+    return found if isinstance(found, dict) else None
+
+
+def _bare(content: bytes, file: str, field: str) -> str:
+    secret = _TYPE.sub("", secret_of(content, file, field).strip("\"'"), count=1).strip("\"'")
+    if not _SENDABLE.fullmatch(secret):
+        raise _unusable(file, field, "it has spaces, or characters that no key has")
+    return secret
+
+
+def _unusable(file: str, field: str, why: str) -> UsageError:
+    return UsageError(
+        f"{file} has no usable secret: {why}", field=field, value=file, remedy="write only the secret into it"
+    )

@@ -1,0 +1,88 @@
+"""Whether the cluster can do without a node at this moment."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+from shardlift.execution.context import StepContext, StepFailedError
+from shardlift.model import ALLOCATION_ENABLE, NodeSeen
+from shardlift.planning.rules.availability import only_copies
+from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.planning.safety import electorate, last_copies, shard_names
+from shardlift.text.printed import command, named
+from shardlift.text.readable import some
+
+
+async def danger(ctx: StepContext) -> StepFailedError | None:
+    """Return why the cluster cannot do without the node now, None if it can."""
+    members = await ctx.engine.nodes()
+    if away := await _away(ctx, members):
+        return _missing(ctx, away, members)
+    if short := await _votes_short(ctx, members):
+        return StepFailedError(
+            f"those that stay could not elect a master ({short})",
+            evidence={"votes": short},
+            remedy="GET _cluster/state?filter_path=metadata.cluster_coordination shows who votes; when all nodes do, "
+            "retry",
+        )
+    # An index created since the safety check may have its only copy on the node.
+    if alone := shard_names(last_copies(await ctx.engine.shards(), ctx.away)):
+        finding = only_copies(ctx.node.name, alone, (await ctx.engine.observe()).indices)
+        return StepFailedError(
+            f"{len(alone)} shards have their only started copy on the node: {some(alone)}",
+            findings=(finding,),
+            remedy="retry" if ctx.plan.moves_last_copies else f"{finding.remedy}, then retry",
+        )
+    return None
+
+
+async def stop_question(ctx: StepContext) -> RuleInput:
+    """Look at the cluster, and return what the rules need to say whether the node may stop now."""
+    return replace(
+        await ctx.rule_input(await ctx.engine.observe()),
+        node_plan=ctx.plan,
+        mates=ctx.also_away,
+        budget=1 + sum(node.name in ctx.also_away for node in ctx.cluster.nodes),
+        holds_replicas=await ctx.undo_log.kept_from(ALLOCATION_ENABLE) is not None,
+    )
+
+
+def _missing(ctx: StepContext, away: list[str], members: tuple[NodeSeen, ...]) -> StepFailedError:
+    """A member of an adopted cluster that does not answer hangs, or someone has given it another address."""
+    adopted = {node.name: node for node in ctx.cluster.nodes if node.rest_url is not None}
+    if not set(away) <= adopted.keys() & {member.name for member in members}:
+        return StepFailedError(
+            f"{', '.join(away)} went away since the safety check",
+            evidence={"away": away},
+            remedy="bring it back, see its log for the cause, then retry",
+        )
+    adopt = command("shardlift cluster adopt {} {}", ctx.cluster.name, ctx.node.url)
+    return StepFailedError(
+        f"{named(away[0])} is in the cluster, but does not answer at {adopted[away[0]].url}",
+        evidence={"away": away},
+        remedy=f"if it has another address now, run `{adopt}` with the same options as before; otherwise see its log; "
+        "then retry",
+    )
+
+
+async def _away(ctx: StepContext, members: tuple[NodeSeen, ...]) -> list[str]:
+    """Return the other nodes that are not in the cluster, and the voting ones that do not answer."""
+    others = [member for member in members if member.name not in ctx.away]
+    wanted = {node.name for node in ctx.cluster.nodes}
+    if ctx.plan.spare is not None and ctx.plan.stands_in:
+        wanted.add(ctx.plan.spare)
+    away = wanted - {member.name for member in others} - ctx.away
+    voters = [member.name for member in others if member.master_eligible]
+    answers = await asyncio.gather(*(ctx.engine.answers(name) for name in voters))
+    return sorted(away | {name for name, answer in zip(voters, answers, strict=True) if not answer})
+
+
+async def _votes_short(ctx: StepContext, members: tuple[NodeSeen, ...]) -> str:
+    """Return why the remaining nodes could not elect a master, or nothing.
+
+    The engine may have changed the voting configuration since the safety check, while nodes left and came back.
+    """
+    if not any(member.master_eligible and member.name in ctx.away for member in members):
+        return ""
+    return electorate(members, await ctx.engine.voting()).problem(ctx.away) or ""

@@ -1,0 +1,317 @@
+"""Spare nodes: extra nodes that exist only during a task.
+
+The strategy `surge` has spare nodes for shard copies. While masters change zones, a temporary master votes; it is a
+spare node without shards.
+
+Shardlift writes a spare node to the undo log before it creates it, and closes that row after it has deleted everything.
+So after any crash the next process finds it: no spare node exists twice, and none is forgotten. It never stops with the
+only started copy of a shard (invariant 1): its copies move away first, or its data folder goes to another node.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
+
+from shardlift.errors import DriverError, EngineError
+from shardlift.execution.context import StepContext, StepFailedError
+from shardlift.execution.nodes.ended_process import engine_ended
+from shardlift.execution.nodes.temporary_master import votes_with, votes_without
+from shardlift.execution.shards.evacuation import evacuate
+from shardlift.execution.shards.explicit_moves import move_last_copies
+from shardlift.execution.shards.recovery_rate import with_raised_rate
+from shardlift.execution.undo_log import VOTING, UndoLog
+from shardlift.model import EXCLUDE_ID, Health, InstanceType, Node
+from shardlift.planning.plan.spare_nodes import needs_master, spare_roles
+from shardlift.planning.plan.temporary_master import temporary_master_roles
+from shardlift.planning.roles import holds_data
+from shardlift.planning.safety import last_copies, shard_names
+from shardlift.store.codec import spare_from, to_json
+from shardlift.store.journal import Control
+
+_GONE_S = 60.0
+_HANDOVER_S = 60.0
+
+
+async def join_temporary_master(ctx: StepContext) -> None:
+    """Before a master stops, let its temporary master join, and wait until three others can vote.
+
+    Does nothing if the plan has no temporary master for the node. Raises StepFailedError.
+    """
+    if ctx.plan.spare is None or not ctx.plan.stands_in:
+        return
+    await join_spare(ctx, ctx.plan.spare)
+    await votes_with(ctx, ctx.plan.spare)
+
+
+async def join_spare(ctx: StepContext, name: str) -> Node:
+    """Return the spare node with this name once it is in the cluster. Create it if needed. Raises StepFailedError."""
+    spare = await known_spare(ctx, name)
+    if spare is not None and (spare.image_id != ctx.image.id or ctx.plan.spare_zone not in (None, spare.zone)):
+        await end_spare(ctx, spare)  # an earlier task to another image or zone left it
+        spare = None
+    if spare is None:
+        spare = await _new_spare(ctx, name)
+    if await ctx.hosts.process(spare) is None:  # never touch the files of a running node
+        ctx.check_lease()
+        await ctx.owner.create(spare, ctx.image, seeds=ctx.cluster.nodes, heap_mib=ctx.cluster.heap_mib)
+    await _join(ctx, spare)
+    return spare
+
+
+async def take_over(ctx: StepContext) -> None:
+    """Stop the spare node and give its data folder to the stopped node. This copies no data.
+
+    For the cluster, the spare node restarts under the name of the node. So every shard on it needs a started copy on
+    another node. If an index created since has none, its copies move away first.
+    """
+    assert ctx.plan.spare is not None, "only a node with a spare takes over"
+    spare = await known_spare(ctx, ctx.plan.spare)
+    if spare is None:
+        raise StepFailedError(
+            f"the undo log has no spare node {ctx.plan.spare}",
+            remedy="look for its data in the folders of the cluster's nodes, then report this error",
+        )
+    if await ctx.hosts.process(spare) is not None:
+        spare_ctx = _must_finish(context_of_spare(ctx, spare, also_away=frozenset({ctx.node.name})))
+        await with_raised_rate(spare_ctx, move_last_copies)
+        await _stop(spare_ctx)
+    ctx.check_lease()
+    await ctx.owner.hand_over(spare, ctx.node, key=ctx.task_id)
+
+
+async def remove_unneeded_spare(ctx: StepContext) -> None:
+    """Remove the spare node if no other node of the plan needs it."""
+    if ctx.plan.spare is None or not (ctx.plan.takes_over or ctx.plan.empties_spare):
+        return
+    spare = await known_spare(ctx, ctx.plan.spare)
+    if spare is None:
+        return
+    if ctx.plan.takes_over:
+        await _remove(ctx, spare)
+    else:
+        await end_spare(with_empty_node(ctx, ctx.node.name), spare)
+
+
+async def spares_left(undo_log: UndoLog) -> tuple[str, ...]:
+    """Return a line for each spare node that a failed task leaves."""
+    return tuple(
+        f"the spare node {change.key} stays for a retry; if you abort the task, Shardlift evacuates and removes it"
+        for change in await undo_log.spares()
+    )
+
+
+async def end_spares(
+    ctx: StepContext,
+    retry: Callable[[Callable[[], Awaitable[tuple[str, ...]]]], Awaitable[tuple[str, ...]]],
+    hold: Callable[[], Awaitable[None]],
+    report_wait: Callable[[str | None], Awaitable[None]],
+) -> tuple[str, ...]:
+    """Evacuate and remove all spare nodes, outside of any sub-step. Return a line for each that has to stay.
+
+    `retry` repeats work if the cluster does not answer. `hold` sets the cluster settings of the task.
+    """
+    if not await ctx.undo_log.spares():
+        return ()
+
+    async def report(_progress: Mapping[str, object]) -> None:
+        return None
+
+    async def work() -> tuple[str, ...]:
+        await hold()
+        await ctx.hosts.prepare(ctx.image)
+        return await _end_each(replace(ctx, report=report))
+
+    await report_wait("the spare node to lose its shards, so that Shardlift can remove it")
+    try:
+        notes = await retry(work)
+    except (EngineError, DriverError) as error:
+        notes = (f"a spare node is left, because Shardlift could not remove it yet: {error.message}",)
+    await report_wait(None)
+    return notes
+
+
+async def _end_each(ctx: StepContext) -> tuple[str, ...]:
+    notes = []
+    for change in await ctx.undo_log.spares():
+        spare = spare_from(change.ours)
+        try:
+            await end_spare(ctx, spare)
+        except StepFailedError as error:
+            why = "its shards cannot move" if holds_data(spare, None) else "the cluster needs its vote"
+            notes.append(f"the spare node {spare.name} stays in the cluster, because {why}: {error.message}")
+    return tuple(notes)
+
+
+async def end_spare(ctx: StepContext, spare: Node) -> None:
+    """Evacuate, stop and delete the spare node.
+
+    Raises StepFailedError while it has the only started copy of a shard, or while the cluster needs its vote.
+    """
+    spare_ctx = _must_finish(context_of_spare(ctx, spare, also_away=frozenset()))
+    if await ctx.hosts.process(spare) is None:
+        await _wait_until_gone(ctx, spare)
+        if await _is_missed(spare_ctx):
+            await ctx.owner.create(spare, ctx.image, seeds=ctx.cluster.nodes, heap_mib=ctx.cluster.heap_mib)
+            await _join(ctx, spare)
+    if await ctx.hosts.process(spare) is not None:
+        await _join(ctx, spare)
+        if holds_data(spare, None):
+            await evacuate(spare_ctx)
+        else:
+            await votes_without(spare_ctx, spare.name)
+        await _leave_votes(spare_ctx)
+        await _stop(spare_ctx)
+    await _remove(ctx, spare)
+
+
+async def _is_missed(spare_ctx: StepContext) -> bool:
+    """Whether the cluster may need the copies or the vote of a spare node whose process has ended."""
+    if holds_data(spare_ctx.node, None):
+        return (await spare_ctx.engine.health()).status is not Health.GREEN
+    try:
+        await votes_without(spare_ctx, spare_ctx.node.name)
+    except StepFailedError:
+        return True
+    return False
+
+
+async def known_spare(ctx: StepContext, name: str) -> Node | None:
+    """Return the spare node with this name, from any task of the cluster."""
+    for change in await ctx.undo_log.spares():
+        if change.key == name:
+            return spare_from(change.ours)
+    return None
+
+
+async def _new_spare(ctx: StepContext, name: str) -> Node:
+    rule_input = await ctx.rule_input(await ctx.engine.observe())
+    ((address, http_port, transport_port),) = await ctx.owner.allocate(1, await ctx.undo_log.addresses())
+    if ctx.plan.stands_in:
+        kind, roles = InstanceType.MASTER, temporary_master_roles(ctx.node, rule_input.seen.node(ctx.node.name))
+    else:
+        kind, roles = ctx.node.instance_type, spare_roles(ctx.node, votes=needs_master(rule_input))
+    spare = Node(
+        id=str(uuid.uuid4()),
+        cluster_id=ctx.cluster.id,
+        name=name,
+        instance_type=kind,
+        roles=roles,
+        zone=ctx.plan.spare_zone or ctx.node.zone,
+        address=address,
+        http_port=http_port,
+        transport_port=transport_port,
+        image_id=ctx.image.id,
+    )
+    await ctx.undo_log.add_spare(name, to_json(spare))
+    return spare
+
+
+async def _join(ctx: StepContext, spare: Node) -> None:
+    """Start the spare node if it is down, and wait until it is in the cluster and answers."""
+    ctx.check_lease()
+    process = await ctx.driver.start(spare)
+    await ctx.report({"waiting_for": f"the spare node {spare.name} to join the cluster", "pid": process.pid})
+    async for _ in ctx.rounds(ctx.settings.boot_timeout_s):
+        try:
+            members = {member.name: member for member in await ctx.engine.nodes()}
+        except EngineError:
+            continue  # the next round tries again
+        # If it crashed, the cluster may still list the old process while the new one boots.
+        if spare.name in members and await ctx.engine.answers(spare.name):
+            return
+        if await ctx.hosts.process(spare) is None:
+            what = f"the spare node {spare.name} ended before it joined the cluster"
+            remedy = "fix the cause that the log names, then retry; or use another strategy"
+            raise await engine_ended(ctx, spare, what, remedy=remedy)
+    raise StepFailedError(
+        f"the spare node {spare.name} did not join within {ctx.settings.boot_timeout_s:.0f} s",
+        evidence={"log": list(await ctx.hosts.log_tail(spare))},
+        remedy="see the log; if the machine is only slow raise SHARDLIFT_BOOT_TIMEOUT_S, then retry",
+    )
+
+
+async def _wait_until_gone(ctx: StepContext, spare: Node) -> None:
+    """Wait until the cluster notices that the node is gone. Until then its copies would count as started."""
+    async for _ in ctx.rounds(_GONE_S):
+        member = spare.name in {member.name for member in await ctx.engine.nodes()}
+        # One of these lists may still have the dead node when the other has dropped it.
+        if not member and all(copy.node != spare.name for copy in await ctx.engine.shards()):
+            return
+    raise StepFailedError(
+        f"the spare node {spare.name} has no process, and is still in the cluster",
+        remedy=f"see what answers at {spare.url}, end it, then retry",
+    )
+
+
+async def _leave_votes(spare_ctx: StepContext) -> None:
+    """Exclude the spare node from voting, so that the cluster keeps its majority when it stops."""
+    member = next((one for one in await spare_ctx.engine.nodes() if one.name == spare_ctx.node.name), None)
+    if member is None or not member.master_eligible:
+        return
+    if not await spare_ctx.undo_log.exclude_from_voting(spare_ctx.node.name):
+        return
+    async for _ in spare_ctx.rounds(_HANDOVER_S):
+        voting = await spare_ctx.engine.voting()
+        if voting is None or (member.id not in voting.config_ids and await spare_ctx.engine.elected() != member.name):
+            return
+    raise StepFailedError(
+        f"the spare node {member.name} still votes", remedy="see the elected master's log, then retry"
+    )
+
+
+async def _stop(spare_ctx: StepContext) -> None:
+    """Stop the spare node of this context.
+
+    Raises StepFailedError if it has the only started copy of a shard, or any copy while another node is away.
+    """
+    copies = await spare_ctx.engine.shards()
+    if any(copy.node == spare_ctx.node.name for copy in copies):
+        there = {member.name for member in await spare_ctx.engine.nodes()} | spare_ctx.away
+        missing = sorted(node.name for node in spare_ctx.cluster.nodes if node.name not in there)
+        if missing:
+            raise StepFailedError(
+                f"{', '.join(missing)} is away, and the spare node {spare_ctx.node.name} still has copies",
+                evidence={"missing": missing},
+                remedy="bring it back, see its log for the cause, then retry",
+            )
+    alone = shard_names(last_copies(copies, spare_ctx.away))
+    if alone:
+        raise StepFailedError(
+            f"{len(alone)} shards have their only started copy on the spare node {spare_ctx.node.name}",
+            evidence={"shards_left": alone[:20]},
+            remedy="retry: Shardlift moves these copies away first",
+        )
+    spare_ctx.check_lease()
+    await spare_ctx.driver.stop(spare_ctx.node, timeout_s=spare_ctx.settings.stop_timeout_s)
+
+
+async def _remove(ctx: StepContext, spare: Node) -> None:
+    ctx.check_lease()
+    await ctx.owner.delete(spare)
+    await ctx.undo_log.restore(kind=VOTING)
+    await ctx.undo_log.restore(key=EXCLUDE_ID)
+    await ctx.undo_log.spare_gone(spare.name)
+
+
+def with_empty_node(ctx: StepContext, name: str) -> StepContext:
+    """Return the context with this node as the empty one, which shard copies move to."""
+    return replace(ctx, upgraded_batches=(*ctx.upgraded_batches, frozenset({name})))
+
+
+def context_of_spare(ctx: StepContext, spare: Node, *, also_away: frozenset[str]) -> StepContext:
+    """Return a context in which sub-steps work on the spare node instead of its node."""
+    plan = replace(
+        ctx.plan, name=spare.name, drained=True, moves_last_copies=False, repair=False, canary=False, spare=None
+    )
+    return replace(ctx, node=spare, plan=plan, also_away=also_away)
+
+
+def _must_finish(ctx: StepContext) -> StepContext:
+    """Return the context for work that an abort must not interrupt. The task ends after it."""
+
+    async def control() -> Control:
+        return replace(await ctx.control(), aborting=False)
+
+    return replace(ctx, control=control)

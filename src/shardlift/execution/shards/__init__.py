@@ -1,0 +1,1 @@
+"""What sub-steps do with shard copies: move them, and wait for them."""

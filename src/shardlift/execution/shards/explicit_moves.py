@@ -1,0 +1,217 @@
+"""Explicit moves: Shardlift asks the engine to move single shard copies off a node.
+
+Left alone, the engine sends copies to any node with a free slot, and most copies move again when that node has its
+turn. With explicit moves they go to the node that was upgraded last, which is empty. So each copy moves once, and those
+of the first node move twice: D(1 + 1/N) bytes in all.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from shardlift.execution.context import READING_REST, Outcome, StepContext, StepFailedError
+from shardlift.execution.shards.in_flight_limit import Group, begin_moves
+from shardlift.model import CopyState, Finding, Move, Observation, ShardCopy
+from shardlift.planning.plan.explicit_moves import departures
+from shardlift.planning.safety import last_copies, shard_names
+
+_SLOT_POLL_S = 1.0
+_SLOT_POLL_LAST_S = 5.0
+_POLL_MAX_S = 30.0
+_PAUSE_S = 0.1
+_LONG_POLL_S = 5.0
+_NAMED_MAX = 20
+# A copy that has come back this often, or that the engine refused to move, is left to the allocation filter.
+_TRIES_MAX = 3
+
+
+@dataclass(slots=True)
+class _Moves:
+    """The state of an evacuation between two rounds. If a crash loses it, Shardlift plans the moves again.
+
+    `everything`: all copies leave, and not only the last ones. `planned`: moves that have not begun, with their bytes.
+    `begun`: bytes of the copies that the engine has begun to move. `plan_at_s`: the earliest time of the next plan. By
+    the last plan, `stuck` says why copies cannot move, and `snapshot` whether primaries wait for a running snapshot.
+    """
+
+    everything: bool
+    planned: list[tuple[Move, int]] = field(default_factory=list)
+    sizes_bytes: dict[Group, int] = field(default_factory=dict)
+    begun: dict[Group, int] = field(default_factory=dict)
+    tries: Counter[Group] = field(default_factory=Counter)
+    plan_at_s: float = 0.0
+    stuck: tuple[Finding, ...] = ()
+    snapshot: bool = False
+
+
+async def move_all_copies(ctx: StepContext, timeout_s: float) -> Mapping[Group, int]:
+    """Move all started copies that another node can take. Return the bytes of each when no such copy is left.
+
+    Some copies remain for the allocation filter: closed indices on old engines, copies that an allocation decider
+    holds, and indices created in the meantime.
+    """
+    work, poll_s, before = _Moves(everything=True), _SLOT_POLL_S, frozenset[Group]()
+    async for _ in ctx.rounds(timeout_s, pause_last_s=_PAUSE_S):
+        await ctx.unless_aborted("while shard copies were leaving the node")
+        begun_s = ctx.clock.elapsed_s()
+        shards = await ctx.engine.shards()
+        took_s = ctx.clock.elapsed_s() - begun_s
+        waiting, moving = _waiting(shards, ctx.node.name), _moving(shards, ctx.node.name)
+        if not waiting and not moving:
+            break
+        begun = await _begin(ctx, work, waiting, moving)
+        await _report_all(ctx, work, waiting | moving, len(moving) + begun)
+        if not moving and not begun and not work.snapshot and not work.planned:
+            break
+        # Wait until the in-flight limit has room. If reading the shards takes long, wait longer.
+        poll_s, before = _SLOT_POLL_S if begun or moving != before else min(1.5 * poll_s, _SLOT_POLL_LAST_S), moving
+        wait_s = min(max(poll_s, READING_REST * took_s), _POLL_MAX_S)
+        if moving or begun:
+            await ctx.engine.health(wait_stable=True, timeout_s=wait_s)
+        else:
+            await ctx.clock.sleep(wait_s)
+    return work.begun
+
+
+async def move_last_copies(ctx: StepContext) -> Outcome:
+    """Move the copies that have no other started copy, and wait until every shard is started elsewhere."""
+    work, moved_s = _Moves(everything=False), ctx.clock.elapsed_s()
+    async for _ in ctx.rounds(ctx.settings.drain_timeout_s):
+        await ctx.unless_aborted("while shard copies were leaving the node")
+        shards = await ctx.engine.shards()
+        alone, moving = _alone(shards, ctx.node.name, ctx.away), _moving(shards, ctx.node.name)
+        if not alone and not moving:
+            await ctx.count_recoveries()
+            return last_copies_left(ctx, len(work.begun))
+        begun = await _begin(ctx, work, alone - moving, moving)
+        await _report_last(ctx, work, alone, len(moving) + begun)
+        if moving or begun:
+            moved_s = ctx.clock.elapsed_s()
+            await ctx.engine.health(wait_stable=True, timeout_s=_LONG_POLL_S)
+        elif work.snapshot:
+            moved_s = ctx.clock.elapsed_s()
+        elif ctx.clock.elapsed_s() - moved_s >= ctx.settings.drain_stalled_s:
+            raise stalled(alone, work.stuck)
+    raise StepFailedError(
+        f"the node still had the last copies of shards after {ctx.settings.drain_timeout_s:.0f} s",
+        remedy="see why shards move so slowly, raise SHARDLIFT_DRAIN_TIMEOUT_S, then retry",
+    )
+
+
+async def _begin(ctx: StepContext, work: _Moves, waiting: frozenset[Group], moving: frozenset[Group]) -> int:
+    """Begin as many moves as the in-flight limit allows, and return how many. If none is planned, plan first."""
+    work.planned = [(move, size) for move, size in work.planned if move.group in waiting]
+    if waiting and not work.planned and not moving and ctx.clock.elapsed_s() >= work.plan_at_s:
+        await _plan(ctx, work, waiting)
+    verdicts = await begin_moves(ctx, work.planned, work.sizes_bytes, moving)
+    work.tries.update({one.move.group: 1 if one.allowed else _TRIES_MAX for one in verdicts})
+    begun = {one.move.group: work.sizes_bytes.get(one.move.group, 0) for one in verdicts if one.allowed}
+    work.begun |= begun
+    await ctx.adjust_rate(bool(moving or begun))
+    return len(begun)
+
+
+async def _plan(ctx: StepContext, work: _Moves, groups: frozenset[Group]) -> None:
+    begun_s, first = ctx.clock.elapsed_s(), frozenset[str]()
+    seen = await ctx.engine.observe()
+    if work.everything:
+        groups = frozenset(group for group in groups if work.tries[group] < _TRIES_MAX)
+        first = ctx.upgraded_batches[-1] - ctx.away if ctx.upgraded_batches else first
+    # An explicit move does not wait for a snapshot of the primary, but makes it fail. So primaries stay while one runs.
+    # If nobody knows, they stay only where the allocation filter follows, which does wait.
+    stay = work.everything if seen.running_snapshots is None else seen.running_snapshots > 0
+    primaries = _primaries(seen, ctx.node.name) if stay else frozenset()
+    work.snapshot = seen.running_snapshots is not None and bool(groups & primaries)
+    groups -= primaries
+    found = departures(
+        await ctx.rule_input(seen),
+        ctx.node.name,
+        groups,
+        first=first,
+        preferred=ctx.upgraded(seen),
+        closed=ctx.also_away,
+    )
+    work.planned, work.stuck = list(zip(found.moves, found.sizes_bytes, strict=True)), found.stuck
+    work.sizes_bytes |= {move.group: size for move, size in work.planned}
+    now_s = ctx.clock.elapsed_s()
+    work.plan_at_s = now_s + max(
+        READING_REST * (now_s - begun_s), _SLOT_POLL_S if work.everything or work.snapshot else 0
+    )
+
+
+def stalled(alone: frozenset[Group], stuck: tuple[Finding, ...]) -> StepFailedError:
+    remedy = stuck[0].remedy if stuck else "see GET _cluster/allocation/explain for them, or add replicas"
+    return StepFailedError(
+        f"{len(alone)} shard copies cannot leave the node and have no started copy elsewhere",
+        evidence={"shards_left": shard_names(alone)[:_NAMED_MAX]},
+        findings=stuck,
+        remedy=f"{remedy}; then retry: the data stays where it is meanwhile",
+    )
+
+
+def _primaries(seen: Observation, node: str) -> frozenset[Group]:
+    return frozenset(copy.group for copy in seen.shards if copy.primary and copy.node == node)
+
+
+def _waiting(shards: tuple[ShardCopy, ...], node: str) -> frozenset[Group]:
+    """Return the shards that may move now: no copy of them is moving or recovering.
+
+    If a primary moves while its replicas recover, their recoveries begin again.
+    """
+    busy = {copy.group for copy in shards if copy.state in (CopyState.RELOCATING, CopyState.INITIALIZING)}
+    return frozenset(copy.group for copy in shards if copy.node == node and copy.state is CopyState.STARTED) - busy
+
+
+def _alone(shards: tuple[ShardCopy, ...], node: str, away: frozenset[str]) -> frozenset[Group]:
+    """Return the shards with a started copy on the node that lose the last one if all nodes in `away` stop.
+
+    A copy that still recovers cannot move. If another node of the batch has the started copy, that node moves it.
+    """
+    return last_copies(shards, away) & {copy.group for copy in shards if copy.node == node and copy.serving}
+
+
+def _moving(shards: tuple[ShardCopy, ...], node: str) -> frozenset[Group]:
+    return frozenset(copy.group for copy in shards if copy.node == node and copy.state is CopyState.RELOCATING)
+
+
+async def _report_all(ctx: StepContext, work: _Moves, groups: frozenset[Group], moving: int) -> None:
+    left = len(groups)
+    why = "; the others wait for a snapshot to end" if work.snapshot and not work.planned else ""
+    await ctx.report(
+        {
+            "shards_left": left,
+            "bytes_left": sum(work.sizes_bytes.get(group, 0) for group in groups),
+            "waiting_for": f"{left} shard copies to leave the node, {moving} of them on their way{why}",
+        }
+    )
+
+
+async def _report_last(ctx: StepContext, work: _Moves, alone: frozenset[Group], moving: int) -> None:
+    why = f"; {work.stuck[0].reason} ({work.stuck[0].evidence})" if work.stuck else ""
+    why += "; primaries wait for a snapshot to end" if work.snapshot else ""
+    await ctx.report(
+        {
+            "shards_left": len(alone),
+            "waiting_for": f"{len(alone)} shard copies that are started nowhere else to leave the node, {moving} of "
+            f"them on their way{why}",
+        }
+    )
+
+
+def last_copies_left(ctx: StepContext, moved: int) -> Outcome:
+    if ctx.plan.fresh_data or ctx.plan.host is not None:
+        left = (
+            f"{moved} shard copies that were started nowhere else left the node" if moved else "No copy leaves the node"
+        )
+        return Outcome(
+            f"{left}. It returns empty, and its copies are rebuilt from others.",
+            {"copies_moved": moved} if moved else {},
+        )
+    if not moved:
+        return Outcome("Not needed: the node keeps its data path, and every shard has a started copy on another node.")
+    return Outcome(
+        f"{moved} shard copies that were started nowhere else left the node; the others stay with their disk.",
+        {"copies_moved": moved},
+    )

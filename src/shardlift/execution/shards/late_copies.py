@@ -1,0 +1,53 @@
+"""Indices that appear after sub-step 0, and have their only copy on the node. They leave it like the earlier ones."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from shardlift.execution.context import StepContext
+from shardlift.execution.shards.in_flight_limit import Group, begin_moves
+from shardlift.model import CopyState, Finding, ShardCopy
+from shardlift.planning.plan.explicit_moves import departures
+from shardlift.planning.safety import last_copies, shard_names
+from shardlift.text.readable import some
+
+_NEW = "INDEX_CREATED"
+
+
+@dataclass(frozen=True, slots=True)
+class LateCopies:
+    """`leaving`: the shards that are on their way. `stuck`: why others cannot move."""
+
+    leaving: frozenset[Group] = frozenset()
+    stuck: tuple[Finding, ...] = ()
+
+    @property
+    def waiting_for(self) -> str:
+        return f"new shard copies that are started nowhere else to leave the node: {some(shard_names(self.leaving))}"
+
+
+async def move_late_copies(ctx: StepContext) -> LateCopies:
+    """Begin to move them, if the plan moves last copies. It does not wait, so call it again until none is left.
+
+    A copy whose replica only recovers stays: to wait for that is cheaper. The caller makes sure that no snapshot runs,
+    which an explicit move would break.
+    """
+    if not ctx.plan.moves_last_copies:
+        return LateCopies()
+    shards = await ctx.engine.shards()
+    late = last_copies(shards, ctx.away) - {copy.group for copy in shards if _comes(copy, ctx.away)}
+    leaving = frozenset(copy.group for copy in shards if copy.group in late and copy.state is CopyState.RELOCATING)
+    here = late & {copy.group for copy in shards if copy.node == ctx.node.name and copy.state is CopyState.STARTED}
+    if leaving or not here:
+        return LateCopies(leaving)
+    seen = await ctx.engine.observe()
+    found = departures(
+        await ctx.rule_input(seen), ctx.node.name, here, preferred=ctx.upgraded(seen), closed=ctx.also_away
+    )
+    verdicts = await begin_moves(ctx, list(zip(found.moves, found.sizes_bytes, strict=True)), {}, ())
+    return LateCopies(frozenset(one.move.group for one in verdicts if one.allowed), found.stuck)
+
+
+def _comes(copy: ShardCopy, away: frozenset[str]) -> bool:
+    """Whether it is a copy that recovers on a node that stays, or that waits for its own node."""
+    return copy.unassigned_reason != _NEW if copy.node is None else copy.node not in away

@@ -1,0 +1,95 @@
+"""What a task says about shard copies that are unassigned after their node has returned."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from contextlib import suppress
+
+from shardlift.engine.explain import setting_behind
+from shardlift.errors import EngineError
+from shardlift.execution.context import StepContext
+from shardlift.model import Decision, Explanation, Observation, ShardCopy
+from shardlift.planning.rules.returning import way_to_return
+from shardlift.planning.rules.unassigned import waits_for_node
+from shardlift.planning.safety import shard_names
+from shardlift.text.printed import request
+from shardlift.text.readable import some
+
+_RETRY_S = 60.0
+# The engine has a place for the copy, or still looks for one. Nobody has to do anything.
+_PASSING = frozenset({"yes", "throttled", "awaiting_info"})
+
+
+class Unassigned:
+    """Copies that the engine places nowhere. `remedy`: for the last reason.
+
+    After five failed tries the engine gives up on a copy, until someone asks.
+    """
+
+    def __init__(self, ctx: StepContext) -> None:
+        self._ctx = ctx
+        self._retry_at_s = -math.inf
+        self.remedy: str | None = None
+
+    async def explained(self, seen: Observation, copies: tuple[ShardCopy, ...]) -> str:
+        """Let the engine try again, and return its reason for one of the copies."""
+        ctx, self.remedy = self._ctx, None
+        if not copies:
+            return "the state of its copies has just changed"
+        if ctx.clock.elapsed_s() >= self._retry_at_s:
+            ctx.check_lease()
+            await ctx.engine.retry_failed()
+            self._retry_at_s = ctx.clock.elapsed_s() + _RETRY_S
+        copy = min(copies, key=lambda one: (not one.primary, not waits_for_node(one)))
+        asked = {"index": copy.index, "shard": copy.shard, "primary": copy.primary}
+        self.remedy = f"{request('GET _cluster/allocation/explain', body=asked)} gives the reason; fix it"
+        said = f"{len(copies)} shard copies do not return: {some(shard_names(one.group for one in copies))}"
+        with suppress(EngineError):  # it may have a place by now
+            said += await self._reason(seen, await ctx.engine.explain(copy))
+        return said
+
+    async def _reason(self, seen: Observation, told: Explanation) -> str:
+        if told.can_move in _PASSING:
+            self.remedy = None
+            return f" (not yet; the engine says {told.can_move})"
+        objection = _objection(told, self._ctx.node.name)
+        if objection is None:
+            return f" (the engine says {told.can_move})"
+        setting = setting_behind(objection)
+        reason = f"; for {told.index}[{told.shard}], the engine says of {objection.node}: {objection.explanation}"
+        reason += f"; the setting is {setting}" if setting else ""
+        if told.can_move == "allocation_delayed":
+            self.remedy = None
+            return f"{reason}; another node takes the copy after index.unassigned.node_left.delayed_timeout"
+        way = way_to_return(await self._ctx.rule_input(seen), told.index, objection.decider, objection.node or "")
+        self.remedy = way or self.remedy
+        return reason
+
+
+def _objection(told: Explanation, node: str) -> Decision | None:
+    """Return why the node does not take the copy; if it has another copy of that shard, why another node does not."""
+    against = [one for one in told.decisions if one.verdict == "NO"]
+    taken = {one.node for one in against if one.decider == "same_shard"}
+    return min(against, key=lambda one: (one.node in taken, one.node != node), default=None)
+
+
+async def canary_copies(ctx: StepContext) -> tuple[str, str]:
+    """Say which shards the canary has, and which replicas the cluster misses, if any. Raises EngineError.
+
+    If someone started the canary while its task had failed, it may have taken shards.
+    """
+    shards = await ctx.engine.shards()
+    held = sum(copy.node == ctx.node.name for copy in shards)
+    said = "and takes no shards until then"
+    if held:
+        said = f"and takes no more shards until then; it took {held} when someone started it after the task had failed"
+    missing = [copy.group for copy in shards if copy.node is None and not copy.primary]
+    if not missing:
+        return said, ""
+    started = Counter(copy.group for copy in shards if copy.serving)
+    single = sum(started[group] == 1 for group in set(missing))
+    return said, (
+        f"{len(missing)} replicas are unassigned meanwhile ({some(shard_names(set(missing)))}), and {single} "
+        "shards have only one copy"
+    )

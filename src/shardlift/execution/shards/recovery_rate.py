@@ -1,0 +1,151 @@
+"""The recovery rate: while copies leave a node, Shardlift raises the engine's limit as far as the nodes allow.
+
+By default the engines send 40 MB/s per node, even on idle machines. Shardlift writes the raised limit to the undo log
+first, and restores the old one at the end of the sub-step. After a failure, an abort or a crash, it restores the limit
+with all other settings. If the cluster does not let us read or set the limit, copies move at the engine's own rate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, replace
+
+import structlog
+
+from shardlift.errors import EngineError
+from shardlift.execution.context import READING_REST, Outcome, StepContext
+from shardlift.model import Gates, NodeSeen
+from shardlift.planning.estimates.recovery_rate import (
+    RECOVERY_LIMIT,
+    Load,
+    LoadSeen,
+    base_limit_bytes,
+    judge_load,
+    limit_text,
+    next_limit_bytes,
+)
+
+_log = structlog.get_logger(__name__)
+# The load average covers a minute and follows slowly. More frequent changes would overshoot.
+_LOOK_S = 10.0
+_REFUSALS = frozenset({400, 401, 403})
+_IDLE = LoadSeen(Load.ALARM, "nothing moves")
+_THEIRS = "another client has changed it"
+
+
+async def with_raised_rate(ctx: StepContext, work: Callable[[StepContext], Awaitable[Outcome]]) -> Outcome:
+    """Do the work with a raised recovery limit, and restore the old limit afterwards.
+
+    After an error the limit stays: the executor either restores all settings, or begins the work again.
+    """
+    if ctx.settings.recovery_raise_max == 1:
+        # An earlier process may have raised the limit, with another setting.
+        await ctx.undo_log.set_limit(RECOVERY_LIMIT, None, known=None)
+        return await work(ctx)
+    rate = _Rate(ctx)
+    done = await work(replace(ctx, adjust_rate=rate.adjust, report=rate.report))
+    await ctx.undo_log.set_limit(RECOVERY_LIMIT, None, known=rate.known)
+    return Outcome(done.desc, {**done.evidence, **rate.evidence()})
+
+
+@dataclass(slots=True)
+class _Rate:
+    """The recovery limit between two looks, in bytes per second. After a crash it begins again with the old limit.
+
+    `known`: the value that the cluster has if nobody else changed it; None means that the undo log says it. `why`: why
+    Shardlift leaves the limit alone. `held_back`: why the limit is not higher.
+    """
+
+    ctx: StepContext
+    known: tuple[str | None] | None = None
+    before: str | None = None
+    base_bytes: int = 0
+    present_bytes: int = 0
+    highest_bytes: int = 0
+    why: str = ""
+    held_back: str = ""
+    begun: bool = False
+    seen: tuple[NodeSeen, ...] = ()
+    look_at_s: float = 0.0
+
+    async def adjust(self, moving: bool) -> None:
+        """Read the load and set the limit accordingly, unless the last look was a moment ago."""
+        begun_s = self.ctx.clock.elapsed_s()
+        if self.why or begun_s < self.look_at_s:
+            return
+        try:
+            if self.begun or await self._begin():
+                await self._set(moving=moving)
+        except EngineError as error:
+            # Nobody knows whether the cluster has made the change. So begin again with the old limit.
+            self.begun, self.known = False, None
+            if error.status in _REFUSALS:
+                self.why = f"the cluster refuses the change: {error.message}"
+            _log.info("the recovery limit stays for now", task=self.ctx.task_id, error=error.message)
+        now_s = self.ctx.clock.elapsed_s()
+        self.look_at_s = now_s + max(_LOOK_S, READING_REST * (now_s - begun_s))
+
+    async def report(self, progress: Mapping[str, object]) -> None:
+        """Report the progress of the work, and the limit in force."""
+        await self.ctx.report({**progress, **self._in_force()})
+
+    def evidence(self) -> dict[str, object]:
+        """Return what the journal keeps: the change, or why there was none."""
+        evidence: dict[str, object] = {"recovery_limit_left": self.why} if self.why else {}
+        if self.highest_bytes > self.base_bytes:
+            evidence["recovery_limit_before_bytes_per_s"] = self.base_bytes
+            evidence["recovery_limit_raised_to_bytes_per_s"] = self.highest_bytes
+        return evidence
+
+    def _in_force(self) -> dict[str, object]:
+        if self.why:
+            return {"recovery_limit_left": self.why}
+        if not self.begun:
+            return {}
+        evidence: dict[str, object] = {"recovery_limit_bytes_per_s": self.present_bytes}
+        return evidence | ({"recovery_limit_held_back": self.held_back} if self.held_back else {})
+
+    async def _begin(self) -> bool:
+        """Read the present limit. Return False if Shardlift must leave it alone."""
+        undo_log, engine = self.ctx.undo_log, self.ctx.engine
+        ours = await undo_log.set_limit(RECOVERY_LIMIT, None, known=None)
+        if not ours or await undo_log.limit_disputed(RECOVERY_LIMIT):
+            self.why = _THEIRS
+            return False
+        settings = await engine.settings(defaults=True)
+        self.before = settings.transient.get(RECOVERY_LIMIT, settings.persistent.get(RECOVERY_LIMIT))
+        configured = {} if self.before is not None else await engine.configured(RECOVERY_LIMIT)
+        nodes = () if self.before is not None else await engine.nodes()
+        base_bytes = base_limit_bytes(self.before, configured, settings.defaults.get(RECOVERY_LIMIT), nodes)
+        if base_bytes is None:
+            self.why = "there is no limit, or not one for all nodes"
+            return False
+        self.known, self.seen, self.begun = (self.before,), (), True
+        self.base_bytes = self.present_bytes = base_bytes
+        return True
+
+    async def _set(self, *, moving: bool) -> None:
+        found = await self._load() if moving else _IDLE
+        factor = self.ctx.settings.recovery_raise_max
+        wanted_bytes = next_limit_bytes(self.base_bytes, self.present_bytes, found.load, factor)
+        self.held_back = found.why
+        if wanted_bytes == self.present_bytes == self.base_bytes:
+            return  # we have not changed it
+        value = None if wanted_bytes == self.base_bytes else limit_text(wanted_bytes)
+        if not await self.ctx.undo_log.set_limit(RECOVERY_LIMIT, value, known=self.known):
+            self.why = _THEIRS
+            return
+        self.known = (self.before if value is None else value,)
+        self.present_bytes = wanted_bytes
+        self.highest_bytes = max(self.highest_bytes, wanted_bytes)
+
+    async def _load(self) -> LoadSeen:
+        """Return the load of the nodes since the last look. It is unknown if the cluster does not answer."""
+        try:
+            seen = await self.ctx.engine.nodes_with_load()
+        except EngineError:
+            seen = ()
+        gates = (await self.ctx.control()).policy.gates or Gates()
+        found = judge_load(self.seen, seen, gates)
+        self.seen = seen
+        return found

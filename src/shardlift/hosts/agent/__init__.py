@@ -1,0 +1,1 @@
+"""The host agent, a shell program in `shell/`, and typed calls of its verbs."""

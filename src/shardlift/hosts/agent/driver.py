@@ -1,0 +1,96 @@
+"""What Shardlift does alike for nodes over SSH and on this machine. The host agent does the work."""
+
+from __future__ import annotations
+
+import asyncio
+from abc import abstractmethod
+from collections.abc import Awaitable, Callable, Collection, Mapping
+
+from shardlift.errors import DriverError
+from shardlift.hosts.agent.node import NodeAgent, UnitState, now_s
+from shardlift.hosts.configuration.yaml_settings import SettingsFile
+from shardlift.hosts.protocol import Backup, Driver, ProcessSeen, Stopped
+from shardlift.hosts.ssh.scripts import forget_script, run_script
+from shardlift.model import Node, PluginSeen
+from shardlift.system.program import Ended
+
+LOOK_S = 0.2
+_KILLED_S = 10.0
+_SCRIPT_END = 'cat "$HOME/.cache/shardlift/$1/ended"'  # its exit code and its seconds, as `run_script` leaves them
+_ENDED = (UnitState.STOPPED, UnitState.FAILED)
+
+
+class AgentDriver(Driver):
+    """Subclasses say where a node is, how it starts, and where its releases come from."""
+
+    @abstractmethod
+    def agent(self, node: Node) -> NodeAgent: ...
+
+    @abstractmethod
+    def unit(self, node: Node) -> str:
+        """Return what the agent calls the node."""
+
+    @abstractmethod
+    def settings_files(self, node: Node) -> Collection[str]:
+        """Return the names that the node's file of settings can have."""
+
+    async def read(self, node: Node, name: str) -> bytes | None:
+        """Return a configuration file of the node, None if it does not exist."""
+        return await self.agent(node).read(self.unit(node), name)
+
+    async def process(self, node: Node) -> ProcessSeen | None:
+        return (await self.agent(node).process(self.unit(node))).living
+
+    async def stop(self, node: Node, *, timeout_s: float) -> Stopped:
+        agent, begun_s, already = self.agent(node), now_s(), await self._has_ended(node)
+        killed = not await self._end(node, agent.stop, timeout_s)
+        if killed and not await self._end(node, agent.kill, _KILLED_S):
+            raise DriverError(
+                f"the engine of {node.name} still runs {_KILLED_S:.0f} s after SIGKILL",
+                remedy="it hangs in the kernel, usually on a dead disk or network mount: repair that, then retry",
+            )
+        return Stopped(already=already and not killed, killed=killed, took_s=now_s() - begun_s)
+
+    async def _end(self, node: Node, end: Callable[[str], Awaitable[None]], timeout_s: float) -> bool:
+        """End the engine, and return whether it has ended in time. From then on, only `start` starts it again.
+
+        So this also asks the agent if the engine has ended before. A unit without a process may be about to start one.
+        """
+        until_s = now_s() + timeout_s
+        await end(self.unit(node))
+        while not await self._has_ended(node):
+            if now_s() > until_s:
+                return False
+            await asyncio.sleep(LOOK_S)
+        return True
+
+    async def _has_ended(self, node: Node) -> bool:
+        return (await self.agent(node).process(self.unit(node))).state in _ENDED
+
+    async def backup(self, node: Node, *, key: str) -> Backup:
+        """Back up the files. Raises DriverError if the engine would not start again with its settings."""
+        for name in self.settings_files(node):
+            if (own := await self.read(node, name)) is not None:
+                await asyncio.to_thread(SettingsFile, own, name)
+        return await self.agent(node).backup(key, self.unit(node))
+
+    async def plugins(self, node: Node) -> tuple[PluginSeen, ...]:
+        return await self.agent(node).plugins(self.unit(node))
+
+    async def log_tail(self, node: Node, lines: int = 40) -> tuple[str, ...]:
+        return await self.agent(node).log(self.unit(node), lines)
+
+    async def run_script(
+        self, node: Node, script: bytes, *, key: str, environment: Mapping[str, str], timeout_s: float
+    ) -> Ended:
+        agent, key = self.agent(node), f"{key}-{node.id}"
+        return await run_script(agent, node.name, script, key=key, environment=environment, timeout_s=timeout_s)
+
+    async def errands_done(self, node: Node, *, key: str, script: bool, reboot: bool) -> bool:
+        if reboot or not script:
+            return not reboot
+        ended = await self.agent(node).as_user(["sh", "-c", _SCRIPT_END, "sh", f"{key}-{node.id}"])
+        return ended.stdout.startswith(b"0 ")
+
+    async def discard(self, node: Node, *, key: str) -> None:
+        await forget_script(self.agent(node), f"{key}-{node.id}")

@@ -1,0 +1,302 @@
+"""Typed calls of the host agent for nodes that systemd runs. `shell/head.sh` describes its verbs."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import tarfile
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from functools import cache
+from io import BytesIO
+
+from shardlift.errors import DriverError
+from shardlift.hosts.agent.moves import MoveAgent
+from shardlift.hosts.agent.node import CAUSE, Answer, joined, number
+from shardlift.hosts.protocol import Completed, Host, HostUnreachableError
+from shardlift.model import HostReport, Installed, Rehearsal
+from shardlift.model.host_report import PasswordSource
+from shardlift.text.printed import printable
+
+AGENT = "/usr/local/sbin/shardlift-host"
+PART_BYTES = 16 * 1024**2  # as in shell/files.sh
+_REHEARSED_S = 360.0  # the agent itself gives up after 240 s, and unpacks a package before
+# /run belongs to root, and is empty after a reboot.
+_UPLOAD = """umask 077 && mkdir -p "${1%/*}" && cat >"$1.new" || exit
+test "$(sha256sum <"$1.new" | cut -c 1-64)" = "$2" && mv "$1.new" "$1" || exit 1"""
+_PARTS = """head files arguments unit next_start packages configuration guard installation moves spare settle
+    rehearsal main"""
+_NOTE_LINE_MAX = 2000  # as in shell/guard.sh
+_SECONDS = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
+
+
+class JobState(StrEnum):
+    """An installation. `interrupted`: the host rebooted, or something killed it. Begin it again."""
+
+    NONE = "none"
+    RUNNING = "running"
+    DONE = "done"
+    FAILED = "failed"
+    INTERRUPTED = "interrupted"
+
+
+@dataclass(frozen=True, slots=True)
+class EngineFound:
+    """A running engine and its installation. `kind`: deb, rpm, archive or container; a container has no other values.
+
+    `product` is opensearch or elasticsearch, and `version` the one that runs. `unit` is empty if a person started it.
+    """
+
+    kind: str
+    product: str = ""
+    package: str = ""
+    version: str = ""
+    unit: str = ""
+    home: str = ""
+    config: str = ""
+    user: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Installation:
+    """`version` is set once it is done. `failure` and `remedy` are empty unless it failed."""
+
+    state: JobState
+    version: str
+    failure: str
+    remedy: str
+    output: tuple[str, ...]
+
+
+def program() -> bytes:
+    """Return the text of the host agent."""
+    return joined(*_PARTS.split())
+
+
+@cache
+def digest() -> str:
+    return hashlib.sha256(program()).hexdigest()
+
+
+class HostAgent(MoveAgent):
+    """The host agent of one machine with systemd."""
+
+    def __init__(self, host: Host) -> None:
+        super().__init__(host)
+        self._command: list[str] = []  # `patient` shares it
+
+    async def find(self, pid: int) -> EngineFound:
+        """Return the installation of a running engine. `pid` as the engine itself reports it, also in a container."""
+        answer = Answer(await self._call("find", str(pid)))
+        return EngineFound(**{name: answer.text(name) for name in EngineFound.__slots__})
+
+    async def inspect(self, unit: str) -> HostReport:
+        """Return what an upgrade would meet. Refreshes the host's package index, and changes nothing else."""
+        return _report(Answer(await self._call("inspect", unit, timeout_s=300)), unit)
+
+    async def startable(self, unit: str) -> HostReport:
+        """Return only what the next start would meet. Asks no package source, and changes nothing."""
+        return _report(Answer(await self._call("startable", unit)), unit)
+
+    async def installed(self, unit: str) -> Installed:
+        return _installed(Answer(await self._call("installed", unit)))
+
+    async def data_folders(self, unit: str) -> tuple[str, ...]:
+        return Answer(await self._call("installed", unit)).texts("data")
+
+    async def stage(self, package: str, version: str) -> None:
+        """Download and verify the package from the host's own source. Installs nothing, and needs no stopped node."""
+        await self._call("stage", package, version, timeout_s=3600)
+
+    async def receive(self, package: str, version: str, file: str, part: int, content: bytes) -> None:
+        """Store this part of a file (PART_BYTES; the last one may be shorter). They come in order, from 0 on.
+
+        `file`: deb, rpm, tar for an archive, or the name of a plugin.
+        """
+        await self._call("receive", package, version, file, str(part), stdin=content, timeout_s=600)
+
+    async def received(self, package: str, version: str, file: str, sha256: str) -> None:
+        """Verify the file. From now on, it is staged."""
+        await self._call("received", package, version, file, sha256, timeout_s=300)
+
+    async def packaged(self, unit: str, package: str, version: str, name: str) -> bytes | None:
+        """Return a configuration file as a staged or installed release brings it, None if it has no such file."""
+        return await self._read("packaged", unit, package, version, name)
+
+    async def rehearse(self, unit: str, package: str, version: str, files: Mapping[str, bytes]) -> Rehearsal:
+        """Start a copy of the node with the staged or the installed version, and end it. `files` replace its own."""
+        words = ("rehearse", unit, package, version)
+        answer = Answer(await self._call(*words, stdin=_archive(files), timeout_s=_REHEARSED_S))
+        starts = {"yes": True, "no": False}.get(answer.text("starts"))
+        served = tuple((address, certificate) for address, certificate in answer.rows("served"))
+        return Rehearsal(starts, answer.text("cause"), earlier=answer.text("earlier") == "yes", served=served)
+
+    async def staged(self, package: str, version: str) -> frozenset[str]:
+        """Return which files of this release are staged, as `receive` names them."""
+        return frozenset(Answer(await self._call("staged", package, version)).texts("staged"))
+
+    async def start(self, unit: str) -> None:
+        """Begin to start the engine. `process` says what comes of it."""
+        await self._call("start", unit)
+
+    async def note(self, key: str, unit: str, lines: Sequence[str]) -> None:
+        """Put these lines as comments into the drop-in that keeps the engine stopped, from now on or from its stop."""
+        text = "".join(f"{_plain(line)}\n" for line in lines).encode()
+        await self._call("note", key, unit, hashlib.sha256(text).hexdigest(), stdin=text)
+
+    async def neighbours(self, unit: str) -> tuple[str, ...]:
+        """Return the units of the other engines that run on the host."""
+        return tuple(row[-1] for row in Answer(await self._call("neighbours", unit)).rows("neighbour"))
+
+    async def reboot(self, key: str, unit: str) -> bool:
+        """Reboot the host once for this key, and return whether it has done so. The engine stays down until `start`."""
+        return Answer(await self._call("reboot", key, unit)).text("rebooted") == "yes"
+
+    async def rebooted(self, key: str, unit: str) -> bool:
+        """Return whether the host has rebooted for this key. Changes nothing."""
+        return Answer(await self._call("rebooted", key, unit)).text("rebooted") == "yes"
+
+    async def install(self, key: str, unit: str, package: str, version: str) -> bool:
+        """Begin to install a staged package. The installation survives a lost connection; `installing` reports it.
+
+        The unit must be stopped and have a backup. Nothing can start it until the package is complete.
+        Return False if the host had this version already.
+        """
+        answer = Answer(await self._call("install", key, unit, package, version, timeout_s=120))
+        return answer.row("before", 2) != [version, "installed"]
+
+    async def installing(self, key: str) -> Installation:
+        answer = Answer(await self._call("installing", key))
+        state, version = answer.row("state", 2)
+        return Installation(
+            JobState(state),
+            version,
+            answer.text("failure"),
+            answer.text("remedy"),
+            answer.texts("output"),
+        )
+
+    async def finish(self, key: str, unit: str) -> tuple[str, ...]:
+        """Let anything start the engine from now on, because its configuration is complete.
+
+        Return the files that the package has put beside those that operators have edited.
+        """
+        return Answer(await self._call("finish", key, unit)).texts("proposed")
+
+    async def revert(self, key: str, unit: str) -> bool:
+        """Replace the files that an upgrade changes by those of the backup.
+
+        Return False, without any change, if the old version was installed again and did not start.
+        """
+        return not Answer(await self._call("revert", key, unit)).rows("refused")
+
+    async def tidy(self, key: str) -> None:
+        """Remove all that calls with this key have left on the host, and staged packages if no other task uses them."""
+        await self._call("tidy", key)
+        self._command.clear()  # the last task on a host removes the agent that we uploaded
+
+    async def _run(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> Completed:
+        """Run a verb. If the agent itself did not answer, find it again once: a reboot removes an uploaded one."""
+        known = bool(self._command)
+        if not known:
+            self._command[:] = await self._agent()
+        ended = await self.host.as_root([*self._command, *words], stdin=stdin, timeout_s=timeout_s)
+        if ended.code and known and CAUSE not in ended.stderr:
+            self._command[:] = await self._agent()
+            ended = await self.host.as_root([*self._command, *words], stdin=stdin, timeout_s=timeout_s)
+        return ended
+
+    async def _agent(self) -> tuple[str, ...]:
+        """Return the command that runs this version of the agent: the installed one, or else an upload to /run."""
+        seen = await self.host.as_root([AGENT, "version"], timeout_s=30)
+        if seen.code == 0 and Answer(seen.stdout).text("digest") == digest():
+            return (AGENT,)
+        uploaded = f"/run/shardlift-host/agent-{digest()[:16]}"
+        try:
+            put = await self.host.as_root(
+                ["sh", "-c", _UPLOAD, "sh", uploaded, digest()], stdin=program(), timeout_s=30
+            )
+        except HostUnreachableError:
+            raise
+        except DriverError:  # sudo allows only the installed agent, or nothing
+            if seen.code:
+                raise
+        else:
+            if put.code == 0:
+                return ("sh", uploaded)
+            if seen.code:
+                raise DriverError(
+                    f"{self.host.name}: the host agent is missing, and Shardlift cannot upload it: {put.stderr[-300:]}",
+                    remedy="let an administrator run the commands that `shardlift host sudoers` prints",
+                )
+        raise DriverError(
+            f"{self.host.name}: the host agent {AGENT} belongs to another version of Shardlift",
+            remedy="let an administrator install it again: `shardlift host sudoers` prints the command",
+        )
+
+
+def _plain(line: str) -> str:
+    """Return a line that the agent accepts in a note. One that is cut says so, because it may be a request."""
+    text = printable(line).encode("ascii", "backslashreplace").decode()
+    if len(text) > _NOTE_LINE_MAX:
+        return f"(too long, and cut) {text[: _NOTE_LINE_MAX // 2]}..."
+    return text.rstrip("\\ ")
+
+
+def _archive(files: Mapping[str, bytes]) -> bytes:
+    """Return the files as a tar archive, or nothing without files."""
+    if not files:
+        return b""
+    made = BytesIO()
+    with tarfile.open(fileobj=made, mode="w") as archive:
+        for name, content in files.items():
+            entry = tarfile.TarInfo(name)
+            entry.size, entry.mode = len(content), 0o600
+            archive.addfile(entry, BytesIO(content))
+    return made.getvalue()
+
+
+def _report(answer: Answer, unit: str) -> HostReport:
+    load, enabled = answer.row("unit_file", 2)
+    java, java_version = answer.row("java", 2)
+    named_by, secret, state, certain = answer.row("password", 4)
+    problem = answer.text("source")
+    ahead_s = (number(answer.text("clock")) or time.time()) - time.time()
+    return HostReport(
+        unit=unit,
+        installed=_installed(answer),
+        masked=load == "masked",
+        enabled=enabled.startswith("enabled"),
+        home=answer.text("home"),
+        config=answer.text("config"),
+        start_timeout_s=_seconds(answer.text("start_timeout")),
+        drop_ins=answer.texts("drop_in"),
+        certificates=tuple((file, number(end)) for file, end in answer.rows("certificate")),
+        java=java,
+        java_version=java_version,
+        free=tuple((path, int(size)) for path, size in answer.rows("free")),
+        interferes=answer.texts("interferes"),
+        plugins=answer.plugins(),
+        extra_plugins=answer.plugins("extra"),
+        keystore=answer.text("keystore"),
+        edited=answer.texts("edited"),
+        held=bool(answer.text("held")),
+        pinned=answer.text("pinned"),
+        source_problem="" if problem == "answers" else problem,
+        offered=answer.texts("offered"),
+        ahead_s=round(ahead_s),
+        password=PasswordSource(named_by, secret, state == "missing", state == "volatile", bool(certain)),
+        untried=answer.texts("untried"),
+    )
+
+
+def _installed(answer: Answer) -> Installed:
+    return Installed(answer.text("kind"), answer.text("package"), answer.text("version"), answer.text("state"))
+
+
+def _seconds(text: str) -> float | None:
+    """Return a time span of systemd, such as `1min 15s`, in seconds. None for `infinity`."""
+    parts = re.findall(r"(?<![\d.])([\d.]+)([a-z]+)", text)
+    return sum(float(count) * _SECONDS.get(unit, 86_400 * 30) for count, unit in parts) if parts else None

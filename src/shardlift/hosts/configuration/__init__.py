@@ -1,0 +1,1 @@
+"""Translation of configuration files to another release or host. Pure."""

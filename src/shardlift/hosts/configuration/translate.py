@@ -1,0 +1,202 @@
+"""Fit the settings of a node to another release: rename or remove only those that this release refuses.
+
+People write this file, also for nodes that Shardlift created. So all other lines stay. These functions are pure: the
+rehearsal shows the changes, and the upgrade makes the same ones later.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from shardlift.errors import DriverError
+from shardlift.hosts.configuration.change import Change
+from shardlift.hosts.configuration.yaml_settings import Edits, Setting, SettingsFile
+from shardlift.model import EngineKind, Version
+from shardlift.releases.removed_settings import removed_with
+
+# Elasticsearch 8 replaced these booleans by node.roles. Each line overrides the ones above it.
+_ROLE_FLAGS = {
+    "search.remote.connect": "remote_cluster_client",
+    "cluster.remote.connect": "remote_cluster_client",
+    "node.master": "master",
+    "node.data": "data",
+    "node.ingest": "ingest",
+    "node.ml": "ml",
+    "node.remote_cluster_client": "remote_cluster_client",
+    "node.transform": "transform",
+    "node.voting_only": "voting_only",
+}
+# What the engines take for booleans: `y` and `n` are not among them, and in quotes only true and false.
+_BOOLEANS = {
+    form: word in ("true", "yes", "on")
+    for word in ("true", "yes", "on", "false", "no", "off")
+    for form in (word, word.capitalize(), word.upper())
+} | {f"{quote}{word}{quote}": word == "true" for quote in "\"'" for word in ("true", "false")}
+BOOTSTRAP = frozenset({"cluster.initial_master_nodes", "cluster.initial_cluster_manager_nodes"})
+_FOREIGN_ROLES = frozenset({"ml", "transform", "voting_only"})
+_SECURITY = "xpack.security.enabled"
+
+
+@dataclass(frozen=True, slots=True)
+class Release:
+    """The engine and version that a configuration is for. `secured`: its archive contains X-Pack's security."""
+
+    engine: EngineKind
+    version: Version
+    secured: bool = False
+
+    @property
+    def is_opensearch(self) -> bool:
+        return self.engine is EngineKind.OPENSEARCH
+
+    def reaches(self, elasticsearch: str, opensearch: str) -> bool:
+        return self.version >= Version.parse(opensearch if self.is_opensearch else elasticsearch)
+
+    def __str__(self) -> str:
+        return f"{'OpenSearch' if self.is_opensearch else 'Elasticsearch'} {self.version}"
+
+
+def role_words(roles: tuple[str, ...], release: Release) -> tuple[str, ...]:
+    """Return the roles with the names of this release: `cluster_manager` since OpenSearch 2.0, otherwise `master`."""
+    manager = "cluster_manager" if release.is_opensearch and release.version.major >= 2 else "master"  # noqa: PLR2004
+    words: list[str] = []
+    for role in roles:
+        word = manager if role in ("master", "cluster_manager") else role
+        if release.is_opensearch:
+            if word in _FOREIGN_ROLES:
+                continue
+            word = "data" if word.startswith("data_") else word
+        if word not in words:
+            words.append(word)
+    return tuple(words)
+
+
+def has_role_list(release: Release) -> bool:
+    """Return whether the release has `node.roles`. Older ones have one boolean per role."""
+    return release.reaches("7.9.0", "1.0.0")
+
+
+def translate_settings(own: bytes, source: Release, target: Release) -> Change:
+    """Return the settings of a node that people have set up. Raises DriverError if only a person can decide."""
+    file = SettingsFile(own, f"{source.engine}.yml")
+    if source.engine is not target.engine:
+        raise DriverError(
+            f"Shardlift cannot translate {file.name} for {target}, which has other settings for TLS and users",
+            remedy=f"write {target.engine}.yml by hand",
+        )
+    switched_on = target.secured and _is_elasticsearch_8(target) and not _is_elasticsearch_8(source)
+    if switched_on and _SECURITY not in file.settings:
+        raise DriverError(
+            f"{file.name} does not set {_SECURITY}, and {target} switches security on and then requires TLS between "
+            "nodes",
+            remedy=f"add `{_SECURITY}: false`, or set up TLS and add `{_SECURITY}: true`; then retry",
+        )
+    return _translated(own, file, target, Edits(), [])
+
+
+def translate_created(
+    own: bytes, source: EngineKind, target: Release, fixed: Mapping[str, object], defaults: Mapping[str, object]
+) -> Change:
+    """Return the settings of a node that Shardlift has created. It may have another engine, and its data may be new.
+
+    `fixed` are settings with new values. `defaults` are for files that lack them.
+    """
+    file = SettingsFile(own, f"{source}.yml")
+    edits, notes = Edits(), list[str]()
+    for name in sorted(BOOTSTRAP & file.settings.keys()):
+        edits.names[name] = None
+        notes.append(f"Shardlift removed {name}: it may only bootstrap a new cluster, and this node joins one")
+    if source is not target.engine and "node.roles" in file.settings:
+        before = _roles(file.settings["node.roles"])
+        after = role_words(before, target)
+        if after != before:
+            edits.values["node.roles"] = json.dumps(after)
+            notes.append(f"node.roles is now {', '.join(after) or 'empty'}")
+    if target.secured and _SECURITY not in file.settings:
+        edits.added[_SECURITY] = "false"
+        notes.append(f"Shardlift added {_SECURITY}: false, or {target} would require TLS between nodes")
+    for name, value in {**defaults, **fixed}.items():
+        if name not in file.settings:
+            edits.added[name] = json.dumps(value)
+        elif name in fixed and file.settings[name].words != (str(value),):
+            edits.values[name] = json.dumps(value)
+    return _translated(own, file, target, edits, notes)
+
+
+def _translated(own: bytes, file: SettingsFile, target: Release, edits: Edits, notes: list[str]) -> Change:
+    """Return the file with these edits, and without what the target refuses."""
+    _replace_role_flags(file.settings, target, edits, notes)
+    _rename(file.settings, target, edits.names, notes)
+    if edits == Edits():
+        return Change(own, "", ())
+    return Change.of(file.name, file.text, file.changed(edits), notes)
+
+
+def _is_elasticsearch_8(release: Release) -> bool:
+    return not release.is_opensearch and release.version.major >= 8  # noqa: PLR2004
+
+
+def _roles(setting: Setting) -> tuple[str, ...]:
+    """Return the items of `node.roles`, which may also be text with commas."""
+    return tuple(word.strip() for words in setting.words for word in words.split(",") if word.strip())
+
+
+def _replace_role_flags(settings: Mapping[str, Setting], target: Release, edits: Edits, notes: list[str]) -> None:
+    """Replace the booleans by a list that gives the node the same roles, if the target refuses them."""
+    flags = [name for name in _ROLE_FLAGS if name in settings]
+    if not flags or "node.roles" in settings or not _is_elasticsearch_8(target):
+        return
+    wanted: dict[str, bool] = {}
+    for name in flags:
+        value = settings[name].value
+        has = _BOOLEANS.get(value)
+        if has is None:
+            raise DriverError(
+                f"{target} refuses {name}, and Shardlift cannot translate its value {value!r}",
+                remedy="replace it by node.roles, then retry",
+            )
+        wanted[_ROLE_FLAGS[name]] = has
+    wanted = dict.fromkeys(("master", "data", "ingest", "ml", "remote_cluster_client"), True) | wanted
+    wanted = {"transform": wanted["data"], "voting_only": False} | wanted
+    edits.names.update(dict.fromkeys(flags))
+    if wanted == dict.fromkeys(wanted, True) | {"voting_only": False}:
+        notes.append(f"Shardlift removes {', '.join(flags)}: in {target}, a node has all roles by default")
+        return
+    edits.added["node.roles"] = f"[{', '.join(sorted(role for role, has in wanted.items() if has))}]"
+    notes.append(
+        f"Shardlift replaces {', '.join(flags)} by node.roles: {edits.added['node.roles']}, because {target} refuses "
+        "the old names"
+    )
+
+
+def _rename(
+    settings: Mapping[str, Setting], target: Release, new_names: dict[str, str | None], notes: list[str]
+) -> None:
+    """Find a new name for each setting that the target refuses, or None to remove it."""
+    for name, setting in settings.items():
+        word = ",".join(setting.words)
+        value = str(_BOOLEANS[word]).lower() if word in _BOOLEANS else word
+        removed = None if name in new_names else removed_with(name, value, target.engine, target.version)
+        if removed is None:
+            continue
+        if removed.decide:
+            raise DriverError(
+                f"{target} refuses {name}, and Shardlift does not remove it: {removed.why}",
+                remedy=removed.instead,
+            )
+        new = None if removed.new is None else removed.renamed(name)
+        if new is None:
+            notes.append(f"Shardlift removes {name}, which {target} refuses: {removed.why}")
+        elif new in settings:
+            notes.append(f"Shardlift removes {name}, which {target} refuses: the file already has {new}")
+            new = None
+        elif new in new_names.values():
+            raise DriverError(
+                f"{target} has only {new} for {name} and another setting of the file",
+                remedy=f"replace both by {new}, then retry",
+            )
+        else:
+            notes.append(f"Shardlift renames {name} to {new}, because {target} refuses the old name")
+        new_names[name] = new

@@ -1,0 +1,261 @@
+"""Change settings in the text of a YAML file, and leave all other text as people wrote it.
+
+We read the file as the engines do, with SnakeYAML. So comments, order and anchors stay.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from ruamel.yaml import YAML
+from ruamel.yaml.error import YAMLError
+from ruamel.yaml.nodes import CollectionNode, MappingNode, Node, ScalarNode, SequenceNode
+from ruamel.yaml.scanner import Scanner
+
+from shardlift.errors import DriverError
+from shardlift.hosts.configuration.change import require_short
+
+_BRACKETS_MAX = 100  # in one line; ruamel needs 40 s for 5,000
+_BYTE_ORDER_MARK = "\N{ZERO WIDTH NO-BREAK SPACE}"
+_NO_VALUE = re.compile(r" *:(?: +\*[^\s,\[\]{}]+)?")  # a key without a value, or with an alias
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    """A key of the file with its value, or a section. Positions count characters, and `end` is where the value ends.
+
+    `prefix` is what the sections around the key add to its name. `value` is the text, also if the file has an alias.
+    `words` are the items of a list, or the value itself. `parts` are the settings of a section. `in_line`: the section
+    is written in braces.
+    """
+
+    prefix: str
+    key: str
+    start: int
+    key_end: int
+    end: int
+    value: str
+    words: tuple[str, ...] = ()
+    parts: tuple[Setting, ...] = ()
+    in_line: bool = False
+
+    @property
+    def name(self) -> str:
+        return self.prefix + self.key
+
+    def settings(self) -> Iterator[Setting]:
+        if not self.parts:
+            yield self
+        for part in self.parts:
+            yield from part.settings()
+
+
+@dataclass(frozen=True, slots=True)
+class Edits:
+    """What changes: the new names of settings (None removes one), new values, and new settings. Values are YAML.
+
+    New settings go to the place of the first one that has another name now, or else to the end.
+    """
+
+    names: dict[str, str | None] = field(default_factory=dict)
+    values: dict[str, str] = field(default_factory=dict)
+    added: dict[str, str] = field(default_factory=dict)
+
+
+_Edit = tuple[int, int, str]
+"""Start and end of the text to replace, and its replacement."""
+
+
+class SettingsFile:
+    """The settings of a file, by their full names. Raises DriverError if Shardlift or the engine cannot read it."""
+
+    def __init__(self, content: bytes, name: str) -> None:
+        self.name = name
+        self.text = _decoded(content, name)
+        self._mark = _BYTE_ORDER_MARK * self.text.startswith(_BYTE_ORDER_MARK)
+        self._body = self.text.removeprefix(self._mark)
+        self._entries = _read(self._body, name)
+        self.settings: Mapping[str, Setting] = {one.name: one for entry in self._entries for one in entry.settings()}
+
+    def changed(self, edits: Edits) -> str:
+        """Return the new text. Raises DriverError if other settings would change, too."""
+        text, entries = self._body, self._entries
+        first = next((entry for entry in entries if any(one.name in edits.names for one in entry.settings())), None)
+        indent = text[_line_start(text, entries[0].start) : entries[0].start] if entries else ""
+        end = "\r\n" if "\r\n" in text else "\n"
+        top = len(text) if first is None else _line_start(text, first.start)
+        changes = [
+            edit for entry in entries for edit in _edits(text, entry, edits, (_line_start(text, entry.start), indent))
+        ]
+        if edits.added:
+            before = end if top == len(text) and text and not text.endswith("\n") else ""
+            lines = "".join(f"{indent}{name}: {value}{end}" for name, value in edits.added.items())
+            changes.append((top, top, before + lines))
+        changed = _apply(text, changes)
+        self._require_settings(changed, edits)
+        return self._mark + changed
+
+    def with_values(self, change: Callable[[Setting, str], str]) -> str:
+        """Return the text with other values. `change` gets a setting and the text after its name."""
+        changes = [
+            (one.key_end, one.end, change(one, self._body[one.key_end : one.end])) for one in self.settings.values()
+        ]
+        return self._mark + _apply(self._body, changes)
+
+    def _require_settings(self, text: str, edits: Edits) -> None:
+        """Read the new text again. Raises DriverError unless it has exactly the expected settings."""
+        expected = dict(edits.added)
+        for name, one in self.settings.items():
+            if (new := edits.names.get(name, name)) is not None:
+                expected[new] = edits.values.get(name, one.value)
+        try:
+            found = {one.name: one.value for entry in _read(text, self.name) for one in entry.settings()}
+        except DriverError:
+            found = {}
+        if found != expected:
+            names = ", ".join([*edits.names, *edits.values, *edits.added])
+            raise DriverError(
+                f"Shardlift cannot change {names} in {self.name} without damage to other settings",
+                remedy="give each its own line, and no anchor that other lines use; then retry",
+            )
+
+
+class _Scanner(Scanner):
+    """Accepts tabs after a plain value, as SnakeYAML does. ruamel refuses them."""
+
+    def scan_plain_spaces(self, indent: Any, start_mark: Any) -> Any:
+        length = 0
+        while self.reader.peek(length) in " \t":
+            length += 1
+        spaces = self.reader.prefix(length)
+        if "\t" in spaces:
+            self.reader.forward(length)
+        return super().scan_plain_spaces(indent, start_mark) or ([spaces] if "\t" in spaces else [])
+
+
+def _decoded(content: bytes, file: str) -> str:
+    try:
+        return content.decode("utf-8")
+    except UnicodeDecodeError as error:
+        line = content.count(b"\n", 0, error.start) + 1
+        raise DriverError(
+            f"line {line} of {file} is not UTF-8, and the engine refuses it, too",
+            remedy="save the file as UTF-8, then retry",
+        ) from None
+
+
+def _read(text: str, file: str) -> tuple[Setting, ...]:
+    """Return the top-level entries of the file."""
+    require_short(text, file)
+    for number, line in enumerate(text.split("\n"), 1):
+        if line.count("[") + line.count("{") > _BRACKETS_MAX:
+            raise DriverError(
+                f"line {number} of {file} has more than {_BRACKETS_MAX} brackets", remedy="split the line, then retry"
+            )
+    reader = YAML(typ="safe", pure=True)
+    reader.Scanner = _Scanner
+    reader.composer.warn_double_anchors = False
+    try:
+        root = reader.compose(text)
+    except (YAMLError, RecursionError, ValueError, OverflowError) as error:  # the last two: `"\\U99999999"`
+        mark, problem = getattr(error, "problem_mark", None), str(getattr(error, "problem", "it is not YAML"))
+        where = f"line {mark.line + 1} of {file}" if mark else file
+        if "\\t" in problem:
+            problem = "there is a tab where YAML allows only spaces"
+        raise DriverError(f"Shardlift cannot read {where}: {problem}", remedy="correct it, then retry") from None
+    if root is None:
+        return ()
+    if not isinstance(root, MappingNode):
+        raise DriverError(f"{file} has no settings of the form `name: value`", remedy="correct it, then retry")
+    entries = tuple(_entries(root, text, "", file))
+    seen: dict[str, Setting] = {}
+    for setting in (setting for entry in entries for setting in entry.settings()):
+        first = seen.setdefault(setting.name, setting)
+        if first is not setting:
+            lines = " and ".join(str(text.count("\n", 0, one.start) + 1) for one in (first, setting))
+            raise DriverError(
+                f"{file} has {setting.name} twice, in lines {lines}", remedy="remove one of them, then retry"
+            )
+    return entries
+
+
+def _entries(section: MappingNode, text: str, prefix: str, file: str) -> Iterator[Setting]:
+    for key, value in section.value:
+        start, key_end = key.start_mark.index, key.end_mark.index
+        if not isinstance(key, ScalarNode):
+            line = key.start_mark.line + 1
+            raise DriverError(f"line {line} of {file} has a name that is no text", remedy="correct it, then retry")
+        value_start, end = value.start_mark.index, _content_end(value, text)
+        content = text[value_start:end]
+        parts: tuple[Setting, ...] = ()
+        # For an alias, ruamel gives the place of the value further up in the file. For no value, that of the next key.
+        if value_start < start or value.start_mark.index == value.end_mark.index:
+            found = _NO_VALUE.match(text, key_end)
+            end = found.end() if found else key_end
+        elif isinstance(value, MappingNode):
+            parts = tuple(_entries(value, text, f"{prefix}{key.value}.", file))
+        in_line = isinstance(value, CollectionNode) and bool(value.flow_style)
+        yield Setting(prefix, key.value, start, key_end, end, content, _words(value), parts, in_line)
+
+
+def _words(value: Node) -> tuple[str, ...]:
+    items = value.value if isinstance(value, SequenceNode) else [value]
+    return tuple(str(item.value) for item in items if isinstance(item, ScalarNode))
+
+
+def _content_end(node: Node, text: str) -> int:
+    """Return where the last value of the node ends. ruamel also counts the comments and empty lines after it."""
+    while isinstance(node, CollectionNode) and not node.flow_style and node.value:
+        last = node.value[-1]
+        node = last[1] if isinstance(last, tuple) else last
+    start: int = node.start_mark.index
+    end: int = node.end_mark.index
+    return start + len(text[start:end].rstrip())
+
+
+def _edits(text: str, entry: Setting, edits: Edits, top: tuple[int, str]) -> Iterator[_Edit]:
+    """Yield the edits for an entry. `top`: the line and the indent of a setting that leaves its section."""
+    settings = list(entry.settings())
+    names = [(one.prefix, edits.names.get(one.name, one.name)) for one in settings]
+    leaves = all(new is None or not new.startswith(prefix) for prefix, new in names)
+    if entry.parts and (not entry.in_line or any(one.name in edits.values for one in settings)):
+        if leaves:  # the engine refuses a section without settings
+            yield _line_start(text, entry.start), _line_end(text, entry.key_end), ""
+        for part in entry.parts:
+            yield from _edits(text, part, edits, top)
+        return
+    if entry.name in edits.values:
+        yield entry.key_end, entry.end, f": {edits.values[entry.name]}"
+    if all(one.name not in edits.names for one in settings):
+        return
+    start, end = _line_start(text, entry.start), _line_end(text, entry.end)
+    new = edits.names.get(entry.name)
+    if new is not None and new.startswith(entry.prefix):
+        key = text[entry.start : entry.key_end].replace(entry.key, new.removeprefix(entry.prefix))
+        yield entry.start, entry.key_end, key
+    elif leaves:
+        yield start, end, ""
+        if new is not None:
+            line = top[1] + new + text[entry.key_end : end]
+            yield top[0], top[0], line if line.endswith("\n") else line + "\n"
+
+
+def _apply(text: str, edits: Iterable[_Edit]) -> str:
+    out: list[str] = []
+    at = 0
+    for start, end, replacement in sorted(edits, key=lambda edit: edit[:2]):
+        out += text[at:start], replacement
+        at = end
+    return "".join([*out, text[at:]])
+
+
+def _line_start(text: str, at: int) -> int:
+    return text.rfind("\n", 0, at) + 1
+
+
+def _line_end(text: str, at: int) -> int:
+    found = text.find("\n", at)
+    return len(text) if found < 0 else found + 1

@@ -1,0 +1,1 @@
+"""Nodes that Shardlift creates on this machine."""

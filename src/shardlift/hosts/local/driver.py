@@ -1,0 +1,291 @@
+"""Nodes on this machine: folders in HOME/nodes, and processes that outlive Shardlift."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import threading
+from collections import defaultdict
+from collections.abc import Callable, Collection
+from functools import partial
+from pathlib import Path
+from typing import TypeVar
+
+from shardlift.config.home import open_folder, path_part
+from shardlift.config.settings import Settings
+from shardlift.errors import DriverError
+from shardlift.hosts.agent.driver import AgentDriver
+from shardlift.hosts.agent.node import UnitState
+from shardlift.hosts.configuration.translate import translate_created
+from shardlift.hosts.local import addresses, guarded, jvm, render
+from shardlift.hosts.local.created_config import MARKER, files_in, marked, new_defaults
+from shardlift.hosts.local.layout import NodePaths, read_json, write_json
+from shardlift.hosts.local.render import yml_name
+from shardlift.hosts.local.this_machine import FolderAgent, ThisMachine, in_thread
+from shardlift.hosts.local.users import OTHERS, NodeUser, SystemUsers
+from shardlift.hosts.protocol import Backup, Owner, ProcessSeen, Restored
+from shardlift.images.store import ImageStore, UnpackedImage
+from shardlift.model import EngineKind, Image, NewHost, Node, PluginSeen
+
+T = TypeVar("T")
+
+_STOP_TIMEOUT_S = 30
+_SETTINGS = {yml_name(kind): kind for kind in EngineKind}
+_DELETED_S = 1800
+
+
+class LocalDriver(AgentDriver, Owner):
+    """Lays out the folder of each node, and gives it an engine and a disk. The host agent does the rest."""
+
+    by_hand = False
+
+    def __init__(self, settings: Settings, store: ImageStore) -> None:
+        self._settings = settings
+        self._store = store
+        self._home = settings.home.absolute()
+        self._nodes = settings.nodes_path.absolute()
+        self._users = SystemUsers(settings.node_user, self._home / "users.lock")
+        self._turns: defaultdict[Path, threading.Lock] = defaultdict(threading.Lock)
+
+    # ---- the machine -------------------------------------------------------------------------------------------
+
+    async def allocate(self, count: int, taken: frozenset[str]) -> tuple[addresses.Endpoint, ...]:
+        """Return endpoints (address, HTTP port, transport port) for new nodes; see `addresses.allocate`."""
+        return await asyncio.to_thread(addresses.allocate, self._home, count, taken)
+
+    async def java_problem(self, image: Image) -> str | None:
+        return await asyncio.to_thread(lambda: jvm.java_for(image, jvm.find(self._settings)))
+
+    async def prepare(self, image: Image) -> None:
+        def work() -> None:
+            self._java(image, self._users.shared() or OTHERS)  # first, because it can fail without a download
+            self._store.pull(image)
+            self._store.unpack(image)
+
+        await in_thread(work)
+
+    async def image_ready(self, image: Image, node: Node | None = None) -> bool:
+        del node  # all nodes share this machine
+        return await in_thread(lambda: self._store.is_unpacked(image))
+
+    async def image_plugins(self, image: Image) -> tuple[PluginSeen, ...] | None:
+        if not await self.image_ready(image):
+            return None
+        engine = self._store.unpacked(image.id).path
+        return (await FolderAgent(ThisMachine()).ask("brought", str(engine.absolute()))).plugins()
+
+    # ---- the life of a node --------------------------------------------------------------------------------------
+
+    async def create(self, node: Node, image: Image, *, seeds: tuple[Node, ...], heap_mib: int) -> None:
+        def work(paths: NodePaths) -> None:
+            open_folder(paths.run)
+            for folder in (paths.data, paths.logs, paths.tmp):
+                folder.mkdir(mode=0o750, exist_ok=True)
+            user, engine = self._users.own(paths), self._store.unpacked(image.id)
+            user.require(paths.root, "the node's folder")
+            if not paths.state.exists():
+                write_json(paths.state, {"heap_mib": heap_mib, "node_id": node.id})
+            if not paths.config.exists():
+                fresh = render.fresh_copy(render.rendered(engine, paths, self._java(image, user), heap_mib), paths)
+                (fresh / yml_name(image.engine)).write_text(render.render_yml(engine, node, seeds, paths), "utf-8")
+                write_json(fresh / MARKER, {"image": image.id})
+                user.own(fresh)
+                fresh.rename(paths.config)
+            if _current(paths) is None:
+                paths.engine.symlink_to(engine.path.absolute())
+                paths.log("create", image=image.id)
+
+        if await self.process(node) is None:  # or `cluster create` is repeated, and the folders keep their user
+            await self._on(node, work)
+
+    async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> ProcessSeen:
+        def command(paths: NodePaths) -> list[str]:
+            image, user = self._engine(paths), self._users.own(paths)
+            program = image.path.absolute() / "bin" / str(image.engine)
+            for path, what in ((program, "the engine"), (paths.config, "its configuration"), (paths.data, "its data")):
+                user.require(path, what)
+            _share_snapshots(paths, user)  # an engine does not start if its settings name a missing folder
+            variables = render.environment(paths, image, self._java(image, user), self._settings.jvm_options)
+            arguments = render.bootstrap_arguments(image.engine, image.version, bootstrap)
+            # `env` would take a path with = for a variable.
+            run = ("/bin/sh", "-c", 'exec "$0" "$@"', str(program), *arguments)
+            return [image.id, *map("=".join, variables.items()), *run]
+
+        seen = await self.agent(node).process(self.unit(node))
+        if seen.state is UnitState.STOPPING:  # only children of a killed engine are left
+            await self.stop(node, timeout_s=_STOP_TIMEOUT_S)
+        elif seen.living is not None:
+            return seen.living
+        seen = (await self.agent(node).ask("start", self.unit(node), *await self._on(node, command))).process()
+        return ProcessSeen(seen.pid, seen.started_at_s or 0)
+
+    async def survey(self, node: Node, host: str) -> NewHost:
+        raise DriverError(
+            f"{node.name} cannot move to {host}: all nodes of this cluster run on this machine", remedy="name no host"
+        )
+
+    async def snapshot_folder(self, node: Node) -> str:
+        def work(paths: NodePaths) -> str:
+            _share_snapshots(paths, self._users.of_node(paths))
+            return str(paths.snapshots)
+
+        return await self._on(node, work)
+
+    async def delete(self, node: Node) -> None:
+        def work(paths: NodePaths) -> None:
+            cluster = paths.root.parent
+            if paths.root.exists():
+                guarded.remove(paths.root)
+            with self._turns[cluster]:  # other threads delete the cluster's other nodes now
+                if cluster.exists() and {*cluster.iterdir()} <= {paths.snapshots}:
+                    guarded.remove(cluster)
+            if os.geteuid() == 0 and not cluster.exists():
+                self._users.remove(node.cluster_id)
+
+        await self.stop(node, timeout_s=_STOP_TIMEOUT_S)
+        await self._on(node, work)
+
+    # ---- the steps of an upgrade -----------------------------------------------------------------------------------
+
+    async def backup(self, node: Node, *, key: str) -> Backup:
+        saved = await super().backup(node, key=path_part(key, "key"))
+        for name in _SETTINGS.keys() & saved.links:
+            raise DriverError(
+                f"{self.unit(node)}/config/{name} is a link, so Shardlift cannot translate its settings",
+                remedy="replace the link by a copy of the file, then retry",
+            )
+        return saved
+
+    async def current_image(self, node: Node) -> str | None:
+        return await self._on(node, _current)
+
+    async def switch(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
+        engine = self._store.unpacked(image.id).path.absolute()
+        return await self._change("switch", key, node, str(engine), json.dumps(fresh_data))
+
+    async def hand_over(self, source: Node, target: Node, *, key: str) -> bool:
+        return await self._change("take", key, target, self.unit(source))
+
+    async def restore(self, node: Node, image: Image, *, key: str, zone: str | None = None) -> Restored:
+        """Replace one file after the other. A file that fits does not change again, so a crash does no harm."""
+        if running := await self.process(node):
+            raise DriverError(f"{node.name} still runs as process {running.pid}", remedy="stop it, then retry")
+        paths, agent, unit = NodePaths.of(self._nodes, node), self.agent(node), self.unit(node)
+        report, done = paths.backups / path_part(key, "key") / "restored.json", {"image": image.id, "key": key}
+        await self._on(node, partial(_take_up, key=key))
+        marker = marked(await self.read(node, MARKER))
+        already = done.items() <= marker.items()
+        if not already:
+            files, notes, kept = await self._changes(node, str(marker.get("image", node.image_id)), image, key, zone)
+            told = {"translated": [*dict.fromkeys(read_json(report).get("translated", []) + notes)], "kept": kept}
+            await in_thread(lambda: write_json(report, told), node.name)
+            for name, content in (files | {MARKER: json.dumps(done).encode()}).items():
+                file = key, unit, name
+                await (agent.ask("remove", *file) if content is None else agent.write(*file, content))
+            await in_thread(lambda: paths.log("restore", **done), node.name)
+        told = read_json(report)
+        return Restored(already, tuple(told.get("translated", ())), tuple(told.get("kept", ())))
+
+    async def _changes(
+        self, node: Node, source_id: str, image: Image, key: str, zone: str | None
+    ) -> tuple[dict[str, bytes | None], list[str], list[str]]:
+        """Return what `new_defaults` returns, and the settings too. The image may be one of another engine."""
+
+        def defaults(paths: NodePaths) -> tuple[dict[str, bytes], dict[str, bytes], int]:
+            java = self._java(image, self._users.own(paths))
+            heap_mib = int(read_json(paths.state).get("heap_mib", self._settings.heap_mib))
+            new = render.rendered(engine, paths, java, heap_mib)
+            return files_in(paths.rendered / path_part(source_id, "image")), files_in(new), java.feature
+
+        engine, saved = self._store.unpacked(image.id), await self.backup(node, key=key)
+        files, notes, kept = await new_defaults(partial(self.read, node), saved, *await self._on(node, defaults))
+        release, target = render.release_of(engine), yml_name(image.engine)
+        source = next((name for name in (target, *_SETTINGS) if name in saved.files), target)
+        own = await self.read(node, source) or await self.agent(node).saved(key, self.unit(node), source)
+        if not own:
+            raise DriverError(f"{self.unit(node)}/config has no {source}", remedy="put the file back, then retry")
+        repository = {render.PATH_REPO: [str(NodePaths.of(self._nodes, node).snapshots)]}
+        change = translate_created(own, _SETTINGS[source], release, {render.ZONE: zone} if zone else {}, repository)
+        files |= {} if change.content == await self.read(node, target) else {target: change.content}
+        notes += change.notes
+        for other in {*EngineKind} - {image.engine}:
+            left = {
+                yml_name(other): f"{yml_name(other)} is now {target}",
+                f"{other}.keystore": f"{release} cannot read {other}.keystore and makes a new keystore: add your "
+                f"secure settings again with {image.engine}-keystore",
+            }
+            for name in sorted(kept & left.keys()):
+                files[name] = None
+                notes.append(left[name])
+                kept.remove(name)
+        return files, notes, sorted(kept - {target})
+
+    async def discard(self, node: Node, *, key: str) -> None:
+        await super().discard(node, key=key)
+        await self._change("discard", key, node)
+
+    # ---- helpers -----------------------------------------------------------------------------------------------------
+
+    def agent(self, node: Node) -> FolderAgent:
+        return FolderAgent(ThisMachine(node.name))
+
+    def unit(self, node: Node) -> str:
+        return str(NodePaths.of(self._nodes, node).root)
+
+    def settings_files(self, node: Node) -> Collection[str]:
+        del node
+        return _SETTINGS
+
+    async def _on(self, node: Node, work: Callable[[NodePaths], T]) -> T:
+        paths = NodePaths.of(self._nodes, node)
+
+        def alone() -> T:
+            with self._turns[paths.root]:
+                return work(paths)
+
+        return await in_thread(alone, node.name)
+
+    def _java(self, image: jvm.NeedsJava, user: NodeUser) -> jvm.Jvm:
+        chosen = jvm.choose(image, jvm.find(self._settings))
+        return jvm.reachable(chosen, user, self._home / "jvms")
+
+    def _engine(self, paths: NodePaths) -> UnpackedImage:
+        image_id = _current(paths)
+        if image_id is None:
+            raise DriverError(
+                f"the node {paths.root.name} has no engine at {paths.engine}",
+                remedy="run the command on the machine that has the node",
+            )
+        return self._store.unpacked(image_id)
+
+    async def _change(self, verb: str, key: str, node: Node, *words: str) -> bool:
+        """Run a verb of the agent, and return whether it had something to do."""
+        answer = await self.agent(node).ask(verb, path_part(key, "key"), self.unit(node), *words, timeout_s=_DELETED_S)
+        return bool(answer.text("changed"))
+
+
+def _take_up(paths: NodePaths, key: str) -> None:
+    """Require a backup. Earlier releases exchanged the whole configuration folder: finish what a crash left of that."""
+    if not (paths.backups / key).is_dir():
+        raise DriverError(
+            f"{paths.root.name} has no configuration backup {key}", remedy="abort the task and start a new upgrade"
+        )
+    if not paths.config.exists() and (paths.root / f"config.{key}.new").exists():
+        (paths.root / f"config.{key}.new").rename(paths.config)
+    for left in paths.root.glob(f"config.{key}.*"):
+        guarded.remove(left, ignore_errors=True)
+
+
+def _share_snapshots(paths: NodePaths, user: NodeUser) -> None:
+    """Create the cluster's folder for snapshots, and give it to the engines' user."""
+    paths.snapshots.mkdir(mode=0o750, exist_ok=True)
+    if paths.snapshots.lstat().st_uid != user.uid:
+        user.own(paths.snapshots)
+
+
+def _current(paths: NodePaths) -> str | None:
+    try:
+        return paths.engine.readlink().name
+    except FileNotFoundError:
+        return None

@@ -1,0 +1,124 @@
+"""Give away and delete folders that an engine's user can write to, as root, and never leave them through a link.
+
+That user can put a link, a FIFO or, by a hard link, another user's file under any name there, at any moment. So we
+never open a path into such a folder. We open each name from the descriptor of its folder, and neither follow a link nor
+wait. Then we judge what is open by its kind, owner and mode.
+
+The path of the folder itself must lead through folders that only root can write to. A link there is followed: only root
+can have made it, for example to a larger disk.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import stat
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from shardlift.errors import DriverError
+from shardlift.text.printed import command
+
+_DEPTH_MAX = 64
+_COPY = ".shardlift-copy"
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """An open file or folder. `parent` is the open folder that has its name. Both close when the loop continues."""
+
+    name: str
+    parent: int
+    status: os.stat_result
+    descriptor: int
+
+    @property
+    def is_file(self) -> bool:
+        return stat.S_ISREG(self.status.st_mode)
+
+
+@contextlib.contextmanager
+def _opened(name: Path | str, flags: int, parent: int | None = None) -> Iterator[int]:
+    descriptor = os.open(name, os.O_RDONLY | flags, dir_fd=parent)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+def walk(parent: int, at: str = "", depth: int = 0) -> Iterator[Entry]:
+    """Yield every file and folder below an open folder, and the content of each folder before the folder itself.
+
+    We skip links and special files, and names that disappear meanwhile. Raises DriverError if folders are nested
+    more deeply than any engine does it.
+    """
+    if depth > _DEPTH_MAX:
+        raise DriverError(
+            f"folders are nested more than {_DEPTH_MAX} deep at {at[:80]!r}...",
+            remedy="no engine makes such folders, so remove them, then retry",
+        )
+    with os.scandir(parent) as found:
+        for name in (one.name for one in found):
+            with contextlib.suppress(FileNotFoundError):
+                seen = os.stat(name, dir_fd=parent, follow_symlinks=False)
+                if stat.S_ISREG(seen.st_mode) or stat.S_ISDIR(seen.st_mode):
+                    with _opened(name, os.O_NOFOLLOW | os.O_NONBLOCK, parent) as descriptor:
+                        status = os.fstat(descriptor)
+                        if stat.S_ISDIR(status.st_mode):
+                            yield from walk(descriptor, f"{at}{name}/", depth + 1)
+                        yield Entry(name, parent, status, descriptor)
+
+
+def remove(path: Path, *, ignore_errors: bool = False) -> None:
+    """Delete the folder and its content. `rmtree` also works with descriptors, so it never leaves through a link."""
+    try:
+        shutil.rmtree(path, ignore_errors=ignore_errors)
+    except RecursionError:
+        if not ignore_errors:
+            raise DriverError(
+                f"Shardlift cannot delete {path}: its folders are nested more deeply than any engine does it",
+                remedy=f"run `{command('rm -rf {}', path)}`, then retry",
+            ) from None
+
+
+def give(path: Path, uid: int, gid: int) -> None:
+    """Make a user the owner of a folder and its content. The folder comes last, so after a crash a new call continues.
+
+    Only files of the folder's former owner or group get a new one. If a file also has a name outside the folder, other
+    users may need it there. So it keeps its owner, and the user gets a copy if the former owner owned the file.
+    """
+    with _opened(path, os.O_DIRECTORY) as top:
+        former = os.fstat(top)
+        if former.st_uid == uid:
+            return
+        names = Counter(_identity(one.status) for one in walk(top) if one.is_file and one.status.st_nlink > 1)
+        for one in walk(top):
+            if one.is_file and one.status.st_nlink > max(1, names[_identity(one.status)]):
+                if one.status.st_uid == former.st_uid != 0:
+                    _copy(one, uid, gid)
+                continue
+            new_uid = uid if one.status.st_uid == former.st_uid else -1
+            new_gid = gid if one.status.st_gid == former.st_gid else -1
+            os.fchown(one.descriptor, new_uid, new_gid)
+        os.fchown(top, uid, gid)
+
+
+def _identity(status: os.stat_result) -> tuple[int, int]:
+    return status.st_dev, status.st_ino
+
+
+def _copy(entry: Entry, uid: int, gid: int) -> None:
+    """Replace the file by a copy that belongs to the user."""
+    with contextlib.suppress(FileNotFoundError):
+        os.unlink(_COPY, dir_fd=entry.parent)
+    fresh = os.open(_COPY, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600, dir_fd=entry.parent)
+    with open(fresh, "wb") as sink, open(entry.descriptor, "rb", closefd=False) as source:  # noqa: PTH123  # no paths
+        shutil.copyfileobj(source, sink)
+        sink.flush()
+        os.fsync(fresh)
+        os.fchmod(fresh, stat.S_IMODE(entry.status.st_mode) & 0o777)
+        os.fchown(fresh, uid, gid)
+    os.replace(_COPY, entry.name, src_dir_fd=entry.parent, dst_dir_fd=entry.parent)

@@ -1,0 +1,53 @@
+"""The paths of a local node's files, and how to read and write small state files."""
+
+from __future__ import annotations
+
+import json
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+from shardlift.config.home import path_part, write_file
+from shardlift.model import Node
+
+
+class NodePaths:
+    """A node's folder. Only Shardlift's user can write to it, except for `engine_owned`: the agent works there."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self.engine = root / "engine"  # a link to the folder of an image
+        self.config = root / "config"
+        self.data = root / "data"
+        self.logs = root / "logs"
+        self.run = root / "run"  # locks and the identity of the process
+        self.tmp = self.run / "tmp"
+        self.backups = root / "backups"
+        self.rendered = root / "rendered"  # the unchanged defaults of each image
+        self.state = root / "node.json"
+        self.snapshots = root.parent / "snapshots"  # all nodes of the cluster share it
+        self.engine_owned = (self.tmp, self.logs, self.config, self.data)  # data changes its owner last
+
+    @classmethod
+    def of(cls, nodes_path: Path, node: Node) -> NodePaths:
+        return cls(nodes_path / path_part(node.cluster_id, "cluster_id") / path_part(node.name, "node name"))
+
+    def log(self, effect: str, **facts: Any) -> None:
+        """Append one line to host.log, which proves what Shardlift did on the host, and how often."""
+        line = {"time": datetime.now(UTC).isoformat(), "effect": effect, **facts}
+        with (self.root / "host.log").open("a", encoding="utf-8") as sink:
+            sink.write(json.dumps(line) + "\n")
+
+
+def read_json(path: Path) -> dict[str, Any]:
+    """Return the JSON object in the file. Empty if the file is missing or damaged."""
+    try:
+        data = json.loads(path.read_text("utf-8"))
+    except (FileNotFoundError, NotADirectoryError, ValueError):
+        return {}
+    return data if isinstance(data, dict) else {}
+
+
+def write_json(path: Path, data: dict[str, Any]) -> None:
+    """Replace the file in one step. It survives a power failure."""
+    write_file(path, json.dumps(data, indent=1))

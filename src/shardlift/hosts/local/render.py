@@ -1,0 +1,130 @@
+"""What a node that Shardlift creates starts with: the image's defaults, our yml, its environment and arguments."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+from collections.abc import Sequence
+from pathlib import Path
+
+from shardlift.config.home import path_part
+from shardlift.hosts.configuration.translate import Release, has_role_list, role_words
+from shardlift.hosts.local import guarded
+from shardlift.hosts.local.jvm import VECTOR, Jvm
+from shardlift.hosts.local.layout import NodePaths
+from shardlift.images.store import UnpackedImage
+from shardlift.model import EngineKind, Node, Version
+
+_MANAGERS = frozenset({"master", "cluster_manager"})
+PATH_REPO, ZONE = "path.repo", "node.attr.zone"
+
+
+def yml_name(engine: EngineKind) -> str:
+    return f"{engine}.yml"
+
+
+def release_of(image: UnpackedImage) -> Release:
+    return Release(image.engine, image.version, secured=(image.path / "modules" / "x-pack-security").is_dir())
+
+
+def rendered(image: UnpackedImage, paths: NodePaths, jvm: Jvm, heap_mib: int) -> Path:
+    """Return the folder with the image's defaults for this node, without a yml.
+
+    It stays with the node, so that the next upgrade recognizes what people have changed.
+    """
+    folder = paths.rendered / path_part(image.id, "image")
+    if not folder.is_dir():
+        paths.rendered.mkdir(mode=0o700, exist_ok=True)
+        fresh = fresh_copy(image.path / "config", paths)
+        (fresh / yml_name(image.engine)).unlink(missing_ok=True)
+        options = fresh / "jvm.options"
+        options.write_text(_jvm_options(options.read_text("utf-8"), paths, jvm, heap_mib), "utf-8")
+        for path in (fresh, *fresh.rglob("*")):
+            path.chmod(0o750 if path.is_dir() else 0o640)
+        fresh.rename(folder)
+    return folder
+
+
+def fresh_copy(folder: Path, paths: NodePaths) -> Path:
+    """Return a copy that one rename can put in its place. Removes what a crash has left of an earlier one."""
+    guarded.remove(paths.root / "config.tmp", ignore_errors=True)
+    return shutil.copytree(folder, paths.root / "config.tmp")
+
+
+def _jvm_options(text: str, paths: NodePaths, jvm: Jvm, heap_mib: int) -> str:
+    """Replace relative paths by the node's own: they lead into the engine's folder, where a node cannot write."""
+    lines = []
+    for line in text.splitlines():
+        if re.match(r"\s*-Xm[sx]", line) or (VECTOR in line and not line.startswith("#") and not jvm.has_vector):
+            continue
+        if line.startswith("#"):
+            lines.append(line)
+            continue
+        changed = re.sub(r"(=|:)logs/", rf"\g<1>{paths.logs}/", line)
+        changed = re.sub(r"HeapDumpPath=data$", f"HeapDumpPath={paths.logs}", changed)
+        lines.append(re.sub(r"-javaagent:(?!/)", f"-javaagent:{paths.engine}/", changed))
+    return "\n".join([*lines, "", f"-Xms{heap_mib}m", f"-Xmx{heap_mib}m", ""])
+
+
+def render_yml(image: UnpackedImage, node: Node, seeds: Sequence[Node], paths: NodePaths) -> str:
+    """Return the node's settings, with the names of the image's version. `start` sets the initial masters."""
+    release = release_of(image)
+    managers = [seed for seed in seeds if not seed.roles or _MANAGERS & set(seed.roles)]
+    hosts = [f"{seed.address}:{seed.transport_port}" for seed in managers or seeds]
+    modern = release.reaches("7.0.0", "1.0.0")
+    settings: dict[str, object] = {
+        "cluster.name": node.cluster_id,
+        "node.name": node.name,
+        ZONE: node.zone,
+        "path.data": str(paths.data),
+        "path.logs": str(paths.logs),
+        PATH_REPO: [str(paths.snapshots)],
+        "network.host": node.address,
+        "http.port": node.http_port,
+        "transport.port" if modern else "transport.tcp.port": node.transport_port,
+        "discovery.seed_hosts" if modern else "discovery.zen.ping.unicast.hosts": hosts,
+    }
+    if not modern:
+        settings["discovery.zen.minimum_master_nodes"] = len(managers) // 2 + 1
+    if node.roles:
+        settings |= _roles(node.roles, release)
+    if release.secured:
+        settings["xpack.security.enabled"] = False
+    # JSON values are YAML values, so no character of a name or a path can change the meaning.
+    return "".join(f"{name}: {json.dumps(value)}\n" for name, value in settings.items())
+
+
+def _roles(roles: tuple[str, ...], release: Release) -> dict[str, object]:
+    words = role_words(roles, release)
+    if has_role_list(release):
+        return {"node.roles": list(words)}
+    return {f"node.{flag}": flag in words for flag in ("master", "data", "ingest")}
+
+
+def bootstrap_arguments(engine: EngineKind, version: Version, masters: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the command-line arguments that name the initial masters. 6.8 has a quorum setting instead."""
+    release = Release(engine, version)
+    if not masters or not release.reaches("7.0.0", "1.0.0"):
+        return ()
+    word = "cluster_manager" if release.is_opensearch and release.reaches("0.0.0", "2.0.0") else "master"
+    return (f"-Ecluster.initial_{word}_nodes={','.join(masters)}",)
+
+
+def environment(paths: NodePaths, image: UnpackedImage, java: Jvm, options: str) -> dict[str, str]:
+    """Return the whole environment of the engine. It gets nothing from our own. `options`: more for its JVM."""
+    home = str(java.home)
+    env = {
+        "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+        "LANG": "C.UTF-8",
+        "HOME": str(paths.tmp),
+        "TMPDIR": str(paths.tmp),
+        "SHARDLIFT_NODE": str(paths.root),  # by which the agent knows its children
+    }
+    if image.engine is EngineKind.OPENSEARCH:
+        env |= {"OPENSEARCH_PATH_CONF": str(paths.config), "OPENSEARCH_TMPDIR": str(paths.tmp)}
+        env["OPENSEARCH_JAVA_OPTS"] = options
+        return env | {"JAVA_HOME" if image.version.major == 1 else "OPENSEARCH_JAVA_HOME": home}
+    env |= {"ES_PATH_CONF": str(paths.config), "ES_TMPDIR": str(paths.tmp), "ES_JAVA_OPTS": options}
+    knows_own = (image.version.major, image.version.minor) >= (7, 12)
+    return env | {"ES_JAVA_HOME" if knows_own else "JAVA_HOME": home}

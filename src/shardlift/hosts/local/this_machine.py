@@ -1,0 +1,75 @@
+"""This machine as a host, and the host agent for the nodes that are folders on it."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import TypeVar
+
+from shardlift.errors import DriverError
+from shardlift.hosts.agent.node import Answer, NodeAgent, joined
+from shardlift.hosts.protocol import Completed
+
+T = TypeVar("T")
+
+
+async def in_thread(work: Callable[[], T], subject: str = "this machine") -> T:
+    """Run the work in a thread. Raises DriverError if the operating system refuses something.
+
+    Nobody can interrupt a thread. So a cancelled call waits for its work, because its caller releases the cluster lease
+    next.
+    """
+    working = asyncio.create_task(asyncio.to_thread(work))
+    try:
+        return await asyncio.shield(working)
+    except asyncio.CancelledError:
+        await asyncio.wait({working})
+        raise
+    except OSError as error:
+        where = f" at {error.filename}" if error.filename else ""
+        raise DriverError(
+            f"{subject}: {error.strerror or error}{where}", remedy="check disk space, owner and mode there, then retry"
+        ) from error
+
+
+@dataclass
+class ThisMachine:
+    """It implements `Host`. A command finishes its work even if someone ends Shardlift meanwhile."""
+
+    name: str = "this machine"
+
+    async def run(self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float) -> Completed:
+        def work() -> subprocess.CompletedProcess[bytes]:
+            return subprocess.run(  # noqa: S603  # our own commands
+                argv, input=stdin, capture_output=True, check=False, timeout=timeout_s, start_new_session=True
+            )
+
+        try:
+            ended = await in_thread(work, self.name)
+        except subprocess.TimeoutExpired:
+            raise DriverError(
+                f"{self.name}: a command did not end within {timeout_s:g} s",
+                remedy="check the load and the disks of this machine, then retry",
+            ) from None
+        code = ended.returncode if ended.returncode >= 0 else 128 - ended.returncode
+        return Completed(code, ended.stdout, ended.stderr.decode("utf-8", "replace"))
+
+    async def as_root(self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float) -> Completed:
+        words = argv if os.geteuid() == 0 else ("sudo", "-n", "--", *argv)
+        return await self.run(words, stdin=stdin, timeout_s=timeout_s)
+
+
+class FolderAgent(NodeAgent):
+    """`shell/folder.sh`. The unit of a node is the path of its folder."""
+
+    async def ask(self, *words: str, timeout_s: float = 60) -> Answer:
+        """Run one of the verbs that only such nodes have."""
+        return Answer(await self._call(*words, timeout_s=timeout_s))
+
+    async def _run(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> Completed:
+        # The engine's user can read the environment of what runs in its name, and ours may have secrets.
+        agent = ("/usr/bin/env", "-i", "/bin/sh", "-c", joined("files", "folder").decode(), "shardlift-host")
+        return await self.host.run([*agent, *words], stdin=stdin, timeout_s=timeout_s)

@@ -1,0 +1,1 @@
+"""A node that moves to another host: what must fit there, and how its files travel."""

@@ -1,0 +1,92 @@
+"""Whether the folders, mounts and users of a spare host fit the node that is to move there. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from shardlift.hosts.agent.moves import Footprint, PathSeen, Place, Row, SpareSeen
+from shardlift.model import Finding, Severity
+from shardlift.text.printed import command, named, printable
+from shardlift.text.readable import some
+
+RULE = "spare_host_fits"
+_PACKAGED_MAP_COUNT = 262_144  # each package of the vendors sets at least this
+_SHARED = ("nfs", "cifs", "smb", "ceph", "fuse.", "glusterfs", "lustre", "gpfs", "gfs2", "ocfs2", "virtiofs", "9p")
+
+
+def blocks(host: str, reason: str, evidence: str, remedy: str) -> Finding:
+    return Finding(RULE, Severity.BLOCK, host, printable(reason), printable(evidence), printable(remedy))
+
+
+def warns(host: str, reason: str, evidence: str, remedy: str) -> Finding:
+    return Finding(RULE, Severity.WARN, host, printable(reason), printable(evidence), printable(remedy))
+
+
+def questions(old: Footprint) -> Iterator[Row]:
+    """Yield what `misfits` and the check of certificates need to know of the spare host."""
+    yield ("account", *old.account)
+    yield from (("path", path) for path in dict.fromkeys((old.config, *(one.path for one in old.places), *old.needs)))
+    yield from (("certificate", path) for path in dict.fromkeys(path for path, _ in old.certificates.values()))
+    yield from old.owners
+
+
+def misfits(node: str, host: str, old: Footprint, new: SpareSeen) -> Iterator[Finding]:
+    """Yield what the node would miss on the host, besides certificates."""
+    node, (user, _, group, _) = named(node), old.account
+    for place in (Place("config", old.config, "/", "", writable=False), *old.places):
+        if (found := new.paths.get(place.path)) is not None:
+            yield from _folder(node, host, user, place, found)
+    missing = [path for path in old.needs if new.paths[path].state in {"missing", "locked"}]
+    if missing:
+        reason = f"{node} uses {some(missing)}, which {host} lacks"
+        yield warns(host, reason, "Shardlift copies no programs, and no files of other users", "put them there first")
+    if old.stays:
+        reason = f"{some(old.stays)} of {node} will stay behind"
+        yield warns(host, reason, f"the user {user} cannot read them", "copy them yourself after the move")
+    lacks = [f"the {kind} {name}" for kind, name in new.lacks if (kind, name) not in {("user", user), ("group", group)}]
+    if lacks:
+        reason = f"{host} lacks {some(lacks)}, so root gets their files"
+        yield warns(host, reason, f"{node} has them on its present host", "create them there first")
+    if old.map_count > max(new.map_count, _PACKAGED_MAP_COUNT):
+        yield warns(
+            host,
+            f"{node} has a higher vm.max_map_count than it will have on {host}",
+            f"{old.map_count} and {max(new.map_count, _PACKAGED_MAP_COUNT)}",
+            f"set vm.max_map_count={old.map_count} in /etc/sysctl.d there, and run `sysctl --system`",
+        )
+
+
+def _folder(node: str, host: str, user: str, place: Place, found: PathSeen) -> Iterator[Finding]:
+    path, used = place.path, f"{node} uses {place.path}"
+    if found.state == "closed":
+        opens = command("chmod o+x {}", found.last)
+        yield blocks(host, f"the user {user} cannot enter {found.last}", used, f"run `{opens}` on {host}")
+    elif place.kind == "repo" and place.mount != "/" and (found.mount == "/" or found.state in {"missing", "locked"}):
+        absent = found.state in {"missing", "locked"}
+        yield (blocks if absent or place.system.startswith(_SHARED) else warns)(
+            host,
+            f"the snapshot folder {path} {'does not exist' if absent else 'is on the system disk'} on {host}",
+            f"{node} has it in path.repo, on the {place.system} mount {place.mount}",
+            f"mount it on {host}, and add it to /etc/fstab",
+        )
+    elif found.state == "locked" or (place.writable and _is_readonly(place, found)):
+        gives = command("install -d -o {} {}", user, path)
+        if place.kind == "repo":  # other hosts write there, too
+            remedy = f"mount it for writing, and give {user} the same uid as on the other hosts"
+        else:
+            remedy = f"create the user {user} on {host} if it is missing, and run `{gives}`"
+        yield blocks(host, f"the user {user} cannot write to {path}", used, remedy)
+    elif place.kind == "data" and found.filled:
+        yield blocks(host, f"the data folder {path} is not empty", used, "see whose data these are, and move them away")
+    elif place.kind == "data" and place.mount != "/" and found.mount == "/":
+        yield warns(
+            host,
+            f"the data folder {path} will be on the system disk of {host}",
+            f"{node} has it on the mount {place.mount}",
+            f"if {host} has a disk for it, mount that first",
+        )
+
+
+def _is_readonly(place: Place, found: PathSeen) -> bool:
+    """Shardlift gives the node's own folders to its user, but no snapshot folder."""
+    return found.state == "readonly" or (found.state == "adoptable" and place.kind == "repo")

@@ -1,0 +1,30 @@
+"""The certificates without which a node cannot join its cluster."""
+
+from __future__ import annotations
+
+import re
+from pathlib import PurePosixPath
+
+from shardlift.errors import DriverError
+from shardlift.hosts.configuration.yaml_settings import SettingsFile
+
+_OF_PLUGIN = re.compile(r"(plugins\.|opendistro_)security\.ssl\.transport\.(server\.|client\.)?pemcert_filepath")
+_X_PACK = "xpack.security.transport.ssl."
+
+
+def transport_certificates(content: bytes, folder: str) -> tuple[str, ...]:
+    """Return the PEM files that other nodes certainly verify. `content`: the settings in this configuration folder."""
+    try:
+        settings = {name: one.value.strip("\"'") for name, one in SettingsFile(content, "settings").settings.items()}
+    except DriverError:  # then nothing is certain
+        return ()
+    files = []
+    if "true" not in {settings.get("plugins.security.disabled"), settings.get("opendistro_security.disabled")}:
+        files += [file for name, file in settings.items() if _OF_PLUGIN.fullmatch(name)]
+    if (
+        settings.get("xpack.security.enabled") != "false"
+        and settings.get(f"{_X_PACK}enabled") == "true"
+        and settings.get(f"{_X_PACK}verification_mode") != "none"
+    ):
+        files += [file for name, file in settings.items() if name == f"{_X_PACK}certificate"]
+    return tuple(str(PurePosixPath(folder, file)) for file in files)

@@ -1,0 +1,1 @@
+"""Hosts over SSH, whose nodes systemd runs."""

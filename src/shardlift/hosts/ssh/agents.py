@@ -1,0 +1,35 @@
+"""The host agents that one SSH login reaches."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from shardlift.config.settings import Settings
+from shardlift.hosts.agent.systemd import EngineFound, HostAgent
+from shardlift.hosts.at_once import on_each
+from shardlift.hosts.ssh.command_log import CommandLog
+from shardlift.hosts.ssh.commands import SshHosts
+from shardlift.model import SshLogin
+
+
+class ReachedHosts:
+    """The hosts of one login, and the agent of each."""
+
+    def __init__(self, login: SshLogin, settings: Settings) -> None:
+        self._log = CommandLog(settings.home)
+        self._connections = SshHosts(login, config=settings.ssh_config, log=self._log)
+        self._agents: dict[str, HostAgent] = {}
+
+    def agent(self, address: str) -> HostAgent:
+        if address not in self._agents:
+            self._agents[address] = HostAgent(self._connections.host(address))
+        return self._agents[address]
+
+    async def find_engines(self, nodes: Mapping[str, tuple[str, int]]) -> Mapping[str, EngineFound]:
+        """Return how each node is installed, by its name. `nodes`: the address and the process id that each reports."""
+        found = await on_each(nodes.values(), lambda node: self.agent(node[0]).find(node[1]))
+        return dict(zip(nodes, found, strict=True))
+
+    async def close(self) -> None:
+        await self._connections.close()
+        self._log.close()

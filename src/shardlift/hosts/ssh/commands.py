@@ -1,0 +1,185 @@
+"""Hosts over SSH: commands as the user that logs in, and as root by sudo."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import shlex
+import time
+from collections.abc import Callable, Coroutine, Sequence
+from typing import TYPE_CHECKING
+
+from shardlift.errors import DriverError, ShardliftError
+from shardlift.hosts.protocol import Completed, HostUnreachableError
+from shardlift.model import SshLogin
+from shardlift.system.program import one_line
+from shardlift.text.printed import command
+
+if TYPE_CHECKING:
+    from shardlift.hosts.ssh.ssh_connection import Connections
+
+Log = Callable[[str, tuple[str, ...], int | None, float, str], None]
+"""Gets each command at its end: host, argv, exit code (None if unknown), seconds, and the end of its output.
+
+That output is stderr and facts (lines `name<TAB>value`). It never has files or the engine's log, which may contain
+secrets.
+"""
+
+# sshd allows 10 by default, and counts a command that we gave up until it ends.
+_AT_ONCE = 8
+_LOGGED = 2000
+_SHOWN = 100
+_FACTS = re.compile(rb"(?:[a-z0-9_]+\t[^\n]*\n)*")
+
+_SUDO = ("env", "LC_ALL=C", "sudo")
+_PROMPT = "shardlift-sudo-password:"
+_NEEDS_PASSWORD = re.compile(r"^sudo.*: (a password|interactive authentication) is required", re.MULTILINE)
+_FORBIDDEN = re.compile(
+    r"^(Sorry, user \S+ (may not run sudo|is not allowed to execute)"
+    r"|\S+ is not (in the sudoers file|allowed to run sudo)"
+    r"|.*I'm afraid I can't do that).*",  # the last one is that of sudo-rs
+    re.MULTILINE,
+)
+_NEEDS_TERMINAL = re.compile(r"^sudo: sorry, you must have a tty", re.MULTILINE)
+_SUDOERS = "run `shardlift host sudoers`, and install the line that it prints on every host"
+
+
+class SshHosts:
+    """The hosts that one login reaches. Their owner calls `close`, in the same event loop.
+
+    `config`: path of the SSH configuration, empty for `~/.ssh/config` and then `system`, as OpenSSH does.
+    """
+
+    def __init__(
+        self, login: SshLogin, *, config: str = "", system: str = "/etc/ssh/ssh_config", log: Log | None = None
+    ) -> None:
+        from shardlift.hosts.ssh.ssh_connection import Connections  # noqa: PLC0415 - slow to import, and rarely needed
+
+        self._connections = Connections(login.user, config, system)
+        self._password = _SudoPassword(login.sudo_password)
+        self._log = log
+        self._hosts: dict[str, SshHost] = {}
+
+    def host(self, name: str) -> SshHost:
+        """Return the host with this name, address or alias. It connects at its first command."""
+        if name not in self._hosts:
+            self._hosts[name] = SshHost(name, self._connections, self._password, self._log)
+        return self._hosts[name]
+
+    async def close(self) -> None:
+        """Close all connections. Commands that run end with HostUnreachableError."""
+        await self._connections.close()
+
+
+class _SudoPassword:
+    """The sudo password. After the first refusal, no host gets it again.
+
+    Else a wrong password would lock an account that all hosts share.
+    """
+
+    def __init__(self, password: str | None) -> None:
+        self._password = password
+        self._accepted: set[str] = set()
+        self._refusal: DriverError | None = None
+        self._one_by_one = asyncio.Lock()
+
+    async def checked(self, host: SshHost) -> str:
+        """Return the password after the host has accepted it."""
+        if self._password is None:
+            raise DriverError(
+                f"sudo on {host.name} wants a password for this command, and Shardlift has none", remedy=_SUDOERS
+            )
+        async with self._one_by_one:
+            if self._refusal is not None:
+                raise self._refusal
+            if host.name not in self._accepted:
+                # Alone, because sudo would take further input for further attempts.
+                done = await host.sudo("-v", password=self._password)
+                if done.code:
+                    self._refusal = DriverError(
+                        f"sudo on {host.name} does not accept the password that Shardlift has",
+                        remedy=f"correct it, or do without: {_SUDOERS}",
+                    )
+                    raise self._refusal
+                self._accepted.add(host.name)
+        return self._password
+
+
+class SshHost:
+    """One host over SSH. It implements `Host`."""
+
+    def __init__(self, name: str, connections: Connections, password: _SudoPassword, log: Log | None) -> None:
+        self.name = name
+        self._connections = connections
+        self._password = password
+        self._log = log
+        self._free = asyncio.Semaphore(_AT_ONCE)
+
+    async def run(self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float) -> Completed:
+        return await self._reported(argv, self._execute(argv, stdin), timeout_s)
+
+    async def as_root(self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float) -> Completed:
+        return await self._reported(argv, self._execute_as_root(argv, stdin), timeout_s)
+
+    async def sudo(self, *arguments: str, stdin: bytes = b"", password: str | None = None) -> Completed:
+        """Run sudo. Raises DriverError if the host has none, or if its sudoers file forbids the command.
+
+        sudo gets the password only if it asks for it. `-k` makes it ask even if it has just accepted one.
+        """
+        options = ("-n",) if password is None else ("-k", "-S", "-p", _PROMPT)
+        answer = None if password is None else (_PROMPT, password)
+        done = await self._execute((*_SUDO, *options, *arguments), stdin, answer)
+        if done.stderr.startswith("env:"):  # it did not find sudo
+            raise DriverError(f"{self.name} has no sudo", remedy="install sudo there, or log in as root")
+        if done.code == 1 and _NEEDS_TERMINAL.search(done.stderr):
+            line = command("Defaults:{} !requiretty", await self._connections.user(self.name))
+            raise DriverError(
+                f"sudo on {self.name} requires a terminal (requiretty), and Shardlift has none",
+                remedy=f"run `visudo -f /etc/sudoers.d/shardlift-tty` there, and add `{line}`",
+            )
+        if done.code == 1 and (said := _FORBIDDEN.search(done.stderr)):
+            raise DriverError(f"sudo on {self.name} refuses a command: {said[0]}", remedy=_SUDOERS)
+        return done
+
+    async def _execute_as_root(self, argv: Sequence[str], stdin: bytes) -> Completed:
+        if await self._connections.user(self.name) == "root":
+            return await self._execute(argv, stdin)
+        done = await self.sudo("--", *argv, stdin=stdin)
+        if done.code == 1 and _NEEDS_PASSWORD.search(done.stderr):
+            password = await self._password.checked(self)
+            done = await self.sudo("--", *argv, stdin=stdin, password=password)
+        return done
+
+    async def _execute(self, argv: Sequence[str], stdin: bytes, answer: tuple[str, str] | None = None) -> Completed:
+        async with self._free:
+            return await self._connections.execute(self.name, shlex.join(argv), stdin, answer)
+
+    async def _reported(
+        self, argv: Sequence[str], work: Coroutine[None, None, Completed], timeout_s: float
+    ) -> Completed:
+        """Do the work within the time limit, and log its end."""
+        begun_s = time.monotonic()
+        code, output = None, "Shardlift gave up the command"
+        shown = shlex.join(argv)[:_SHOWN]
+        try:
+            try:
+                async with asyncio.timeout(timeout_s):
+                    done = await work
+            except TimeoutError:
+                raise HostUnreachableError(
+                    f"`{shown}` did not end on {self.name} within {timeout_s:g} s, and may still run there",
+                    remedy=f"find out on {self.name} why it takes so long, then retry",
+                ) from None
+            code, output = done.code, _end_of_output(done)
+        except ShardliftError as error:
+            output = error.message
+            raise
+        finally:
+            if self._log is not None:
+                self._log(self.name, tuple(argv), code, time.monotonic() - begun_s, output)
+        return done
+
+
+def _end_of_output(done: Completed) -> str:
+    facts = done.stdout if _FACTS.fullmatch(done.stdout) else b""
+    return one_line((facts.decode(errors="replace") + done.stderr)[-_LOGGED:])

@@ -1,0 +1,235 @@
+"""The hosts of an adopted cluster, over SSH. `units` upgrades their nodes; here, hosts reboot and nodes move."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+
+from shardlift.errors import DriverError
+from shardlift.hosts.activity import doing
+from shardlift.hosts.agent.moves import SpareSeen
+from shardlift.hosts.agent.node import now_s
+from shardlift.hosts.agent.systemd import HostAgent
+from shardlift.hosts.at_once import on_each
+from shardlift.hosts.configuration.change import Change, decoded
+from shardlift.hosts.configuration.moved_settings import HOSTS_FILE, moved_file, with_forced
+from shardlift.hosts.configuration.yaml_settings import SettingsFile
+from shardlift.hosts.moving.move import Files, Move, at, called_hosts, files_of, new_names
+from shardlift.hosts.protocol import Foreseen, HostUnreachableError, Machines
+from shardlift.hosts.ssh.units import Units
+from shardlift.images.catalogue import Catalogue
+from shardlift.images.store import ImageStore
+from shardlift.model import Access, Finding, ForcedZones, InstanceType, NewHost, Node, Severity
+
+_PAUSE_S = 2.0
+_WITHOUT_DATA = (InstanceType.MASTER, InstanceType.CLIENT)
+
+
+class RemoteHosts(Units, Machines):
+    """If a node moves, its old host keeps all that it has, so the node can go back there.
+
+    `access`: how Shardlift calls the cluster, and so what it asks of a node's certificate.
+    """
+
+    def __init__(
+        self,
+        nodes: Collection[Node],
+        units: Mapping[str, str],
+        agent_of: Callable[[str], HostAgent],
+        catalogue: Catalogue,
+        images: ImageStore,
+        *,
+        access: Access | None = None,
+    ) -> None:
+        super().__init__(nodes, units, agent_of, catalogue, images)
+        self._access = access
+
+    async def survey(self, node: Node, host: str) -> NewHost:
+        """Ask a spare host. Raises DriverError if the node cannot move there."""
+        model = await self._model(node)
+        unit, release = self.unit(model), self.release(node)
+        installed = await self.agent(model).installed(unit)
+        if installed.package != release.engine:
+            raise DriverError(
+                f"the engine of {node.name} comes from the package {installed.package}, and Shardlift brings only the "
+                f"package {release.engine} to another host",
+                remedy="prepare the host yourself, and use --by-hand",
+            )
+        if installed.kind == "archive":
+            raise DriverError(
+                f"the engine of {node.name} comes from an archive, and Shardlift brings only packages to another host",
+                remedy="prepare the host yourself, and use --by-hand",
+            )
+        (folder, *_) = await self.agent(model).data_folders(unit)
+        found = await self.agent_of(host).survey(model.address, folder)  # once: people wait for the answer
+        if problem := _unfit(found, str(release.engine), str(release.version)):
+            raise DriverError(f"{node.name} cannot move to {host}: {problem[0]}", remedy=problem[1])
+        if found.address != host:  # from now on, Shardlift connects there by the address
+            await self.agent_of(found.address).survey(model.address, folder)
+        names = await new_names(self, node.address, found.address, model, called_hosts(self._access))
+        lent = "" if model is node else model.name
+        return NewHost(host, node.address, found.address, found.free_bytes, lent, names=tuple(names.items()))
+
+    async def _model(self, node: Node) -> Node:
+        """Return the node itself. If its host or its installation is lost, return one that works alike."""
+        problem: DriverError | None = None
+        for one in (node, *sorted(self._others(node), key=lambda other: other.roles != node.roles)):
+            try:
+                await self.agent_of(one.address).installed(self.unit(one))
+            except DriverError as error:
+                problem = problem or error
+            else:
+                return one
+        assert problem is not None, "there is at least one node"
+        raise problem
+
+    async def foresee_moves(
+        self, hosts: Mapping[str, NewHost], to_zones: Mapping[str, str], forced: ForcedZones | None
+    ) -> Foreseen:
+        nodes = {node.name: node for node in self._nodes}
+        alive = [node for node in self._nodes if node.name not in hosts or not hosts[node.name].model]
+        before = await self._files(alive)
+
+        async def foresee(name: str) -> tuple[Move, tuple[Finding, ...]]:
+            with doing(name, f"is compared with {hosts[name].name}"):
+                move = await self._move(nodes[name], hosts[name], to_zones.get(name))
+                return move, await move.findings(await move.footprint(), _settings(before))
+
+        found = await on_each(hosts, foresee)
+        now, left = dict(before), dict[str, Files]()
+        for move, _ in found:
+            name = move.node.name
+            own = now.pop(name, None)
+            left |= {} if own is None else {name: own}
+            own = own or now[move.model.name]
+            now = {other: _renamed(files, move.names) for other, files in now.items()}
+            now[name] = _renamed(own, move.names, move)
+        if forced is not None:
+            now = {name: self._forced(files, forced, to_zones) for name, files in now.items()}
+        stay = {name: files for name, files in now.items() if name not in hosts} | left
+        return Foreseen(
+            tuple(finding for _, findings in found for finding in findings),
+            {name: _diffs(before[name], files) for name, files in stay.items()},
+            {move.node.name: _diffs(move.files, now[move.node.name]) for move, _ in found},
+        )
+
+    async def move_in(self, node: Node, host: NewHost, *, key: str, zone: str | None) -> None:
+        move, release = await self._move(node, host, zone), self.release(node)
+        await move.settle(key)
+        rehearsal = await self.agent(at(node, host.address)).rehearse(
+            self.unit(node), str(release.engine), str(release.version), {}
+        )
+        served = {int(address.rpartition(":")[2]): certificate for address, certificate in rehearsal.served}
+        nodes = _settings(await self._files(self._others(node))) | {node.name: move.settings}
+        found = await move.findings(await move.footprint(), nodes, served)
+        if blocking := [one for one in found if one.severity is Severity.BLOCK]:  # they say more than the engine
+            raise DriverError(
+                f"{node.name} cannot move to {host.name}: {'; '.join(f'{x.reason} ({x.evidence})' for x in blocking)}",
+                remedy=f"{'; '.join(one.remedy for one in blocking)}; then retry",
+            )
+        if rehearsal.starts is False:
+            raise DriverError(
+                f"a copy of {node.name} does not start on {host.name}: {rehearsal.cause}",
+                remedy=f"remove the cause on {host.name}, then retry",
+            )
+
+    async def follow_move(self, node: Node, host: NewHost, *, key: str) -> tuple[str, ...]:
+        return await self._rewrite(self._others(node), key, lambda files: _renamed(files, host.renamed))
+
+    async def follow_return(self, node: Node, host: NewHost, *, key: str) -> None:
+        await self._rewrite(self._others(node), key, lambda files: _renamed(files, host.reverted))
+
+    async def write_forced(self, forced: ForcedZones, to_zones: Mapping[str, str], *, key: str) -> tuple[str, ...]:
+        async def write(node: Node) -> str:
+            try:
+                await self._rewrite([node], key, lambda files: self._forced(files, forced, to_zones))
+            except DriverError as error:
+                return f"the file of {node.name} may still have the old {forced.setting}: {error.message}"
+            return ""
+
+        return tuple(filter(None, await on_each(self._nodes, write)))
+
+    def _forced(self, files: Files, forced: ForcedZones, to_zones: Mapping[str, str]) -> Files:
+        zones = {to_zones.get(one.name, one.zone) for one in self._nodes if one.instance_type not in _WITHOUT_DATA}
+        return {
+            name: own if name == HOSTS_FILE else with_forced(own, name, forced, zones - {""})
+            for name, own in files.items()
+        }
+
+    async def _move(self, node: Node, host: NewHost, zone: str | None) -> Move:
+        model = next(one for one in self._nodes if one.name == host.model) if host.model else at(node, host.source)
+        return await Move.read(self, node, host, zone, model=model, access=self._access)
+
+    async def _files(self, nodes: Sequence[Node]) -> dict[str, Files]:
+        found = await on_each(nodes, lambda node: files_of(self, node))
+        return {node.name: files for node, files in zip(nodes, found, strict=True)}
+
+    async def _rewrite(self, nodes: Sequence[Node], key: str, change: Callable[[Files], Files]) -> tuple[str, ...]:
+        """Change the files of these nodes, and return the diffs."""
+
+        async def rewrite(node: Node) -> tuple[str, ...]:
+            before = await files_of(self, node)
+            after = change(before)
+            for name, content in after.items():
+                if content != before[name]:
+                    await self.agent(node).backup(key, self.unit(node))
+                    await self.agent(node).write(key, self.unit(node), name, content)
+            return _diffs(before, after)
+
+        return tuple(diff for diffs in await on_each(nodes, rewrite) for diff in diffs)
+
+    async def set_enabled(self, node: Node, *, key: str, enabled: bool) -> None:
+        await self.agent(node).set_enabled(key, self.unit(node), enabled=enabled)
+
+    async def reboot_problem(self, nodes: Collection[Node]) -> str | None:
+        for node in nodes:
+            if others := await self.agent(node).neighbours(self.unit(node)):
+                return f"other engines run on the host of {node.name}: {', '.join(others)}"
+        return None
+
+    async def reboot(self, node: Node, *, key: str, timeout_s: float) -> None:
+        unit, until_s = self.unit(node), now_s() + timeout_s
+        while now_s() < until_s:
+            with suppress(HostUnreachableError):
+                if await self.agent_of(node.address).reboot(key, unit):
+                    return
+            await asyncio.sleep(_PAUSE_S)
+        raise DriverError(
+            f"the host of {node.name} has not come back within {timeout_s:.0f} s after its reboot",
+            remedy="see its console, and bring it back; then retry",
+        )
+
+    def _others(self, node: Node) -> tuple[Node, ...]:
+        return tuple(one for one in self._nodes if one.name != node.name)
+
+
+def _unfit(found: SpareSeen, package: str, version: str) -> tuple[str, str] | None:
+    """Return why no node can move to the host, and the remedy."""
+    if found.engines:
+        return f"an engine runs there already ({', '.join(found.engines)})", "choose a host without one"
+    if not found.address:
+        return "it has no way to the other nodes", "install iproute2 there, and check its network"
+    others = [f"{name} {number}" for name, number in found.packages if (name, number) != (package, version)]
+    if others:
+        return f"it has {', '.join(others)}, and the node runs {package} {version}", "remove that package there"
+    return None
+
+
+def _renamed(files: Files, names: Mapping[str, str], move: Move | None = None) -> Files:
+    """Return the files with other names of hosts. `move`: they are those of the node that moves."""
+    return {name: moved_file(own, name, names, move.arrival if move else None) for name, own in files.items()}
+
+
+def _settings(nodes: Mapping[str, Files]) -> dict[str, SettingsFile]:
+    return {
+        node: SettingsFile(own, name)
+        for node, files in nodes.items()
+        for name, own in files.items()
+        if name != HOSTS_FILE
+    }
+
+
+def _diffs(before: Files, after: Files) -> tuple[str, ...]:
+    changes = (Change.of(name, decoded(before[name]), decoded(content), ()) for name, content in after.items())
+    return tuple(change.diff for change in changes if change.diff)

@@ -1,0 +1,102 @@
+"""Runs a script of the operator on a host, as the user that logs in there: never as root, unless this user is root.
+
+The script goes on if Shardlift or the connection ends. Its files are in a folder of this user, named after a key. So
+each key runs it once, and a later call finds its end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import Mapping
+
+from shardlift.config.reading import content_of, text_of
+from shardlift.errors import DriverError, UsageError
+from shardlift.hosts.agent.node import NodeAgent
+from shardlift.hosts.protocol import Completed
+from shardlift.system.program import Ended, one_line, said
+
+_LOOK_S = 0.5
+_FOLDER = 'cd "$HOME" && umask 077 && mkdir -p .cache/shardlift && cd .cache/shardlift || exit\n'
+# After a lost connection, two of these may run. One creates `begun` and starts the script, which keeps the lock.
+_BEGIN = """
+test ! -e "$1/begun" || exit 0
+mkdir -p "$1" && cat >"$1/script.$$" && test "$(sha256sum <"$1/script.$$" | cut -c 1-64)" = "$2" || exit
+exec 9>"$1/lock" && { flock -w 5 9 && mkdir "$1/begun" || exit 0; } && mv "$1/script.$$" "$1/script" || exit
+key=$1 limit=$3 && shift 3
+read -r first <"$key/script"
+case $first in '#!'*) first=${first#??} ;; *) first=/bin/sh ;; esac
+env "$@" setsid nohup sh -c 'umask 022; began=$(date +%s)
+timeout -k 10 "$2" $3 "$1/script" >"$1/output" 2>&1 </dev/null 9>&-
+echo "$? $(($(date +%s) - began))" >"$1/ended.new" && mv "$1/ended.new" "$1/ended"' \\
+    sh "$key" "$limit" "$first" >/dev/null 2>&1 </dev/null &
+"""
+_LOOK = """
+flock -n "$1/lock" true && free=yes
+if test -e "$1/ended"; then cat "$1/ended"; elif test "${free-}"; then echo gone; else echo runs && exit; fi
+tail -c 2000 "$1/output" 2>/dev/null
+"""
+
+
+def script_of(file: str) -> bytes:
+    """Return a script as the hosts need it: without the marks and line ends of Windows. Raises UsageError."""
+    content = content_of(file, "script")
+    try:
+        text = text_of(content, "#").replace("\r\n", "\n")
+    except ValueError as error:
+        text, cause = "", str(error)
+    else:
+        cause = "it is empty" if not text.strip() else "it is a program, and no text" if "\0" in text else ""
+    if cause:
+        raise UsageError(
+            f"{file} is not a script that hosts can run: {cause}",
+            field="script",
+            value=file,
+            remedy="name a text file, whose first line can name its interpreter, such as #!/bin/bash",
+        )
+    return text.encode()
+
+
+async def run_script(
+    agent: NodeAgent, name: str, script: bytes, *, key: str, environment: Mapping[str, str], timeout_s: float
+) -> Ended:
+    """Run the script once for this key, and return its end. After a failure, the next call runs it again.
+
+    `name`: that of the node, for people. Raises DriverError if something has ended the script, such as a reboot.
+    """
+    variables = [f"{variable}={value}" for variable, value in environment.items()]
+    words = [key, hashlib.sha256(script).hexdigest(), f"{timeout_s:.0f}", *variables]
+    _checked(await _shell(agent, _BEGIN, *words, stdin=script), name)
+    while True:  # `timeout` ends the script
+        state, _, output = _checked(await _shell(agent, _LOOK, key), name).partition("\n")
+        if state == "runs":
+            await asyncio.sleep(_LOOK_S)
+            continue
+        if state == "gone":
+            await forget_script(agent, key)
+            raise DriverError(
+                f"something has ended the script on {name}, perhaps a reboot{said(output)}",
+                remedy="see what it has done there, then retry: Shardlift runs it again",
+            )
+        code, took_s = map(int, state.split())
+        if code:
+            await forget_script(agent, key)
+        return Ended(None if took_s >= timeout_s else code, one_line(output), float(took_s))
+
+
+async def forget_script(agent: NodeAgent, key: str) -> None:
+    """Remove what the script has left, so that it can run again."""
+    await agent.as_user(["sh", "-c", 'rm -rf "$HOME/.cache/shardlift/$1"', "sh", key])
+
+
+async def _shell(agent: NodeAgent, program: str, *words: str, stdin: bytes = b"") -> Completed:
+    return await agent.as_user(["sh", "-c", _FOLDER + program, "sh", *words], stdin)
+
+
+def _checked(ended: Completed, name: str) -> str:
+    if ended.code:
+        raise DriverError(
+            f"the script cannot run on {name}: {one_line(ended.stderr)[-300:] or f'the shell ended with {ended.code}'}",
+            remedy="give the user that logs in a home folder with free space, then retry",
+        )
+    return ended.stdout.decode("utf-8", "replace")

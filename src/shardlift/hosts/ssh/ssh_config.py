@@ -1,0 +1,67 @@
+"""Let asyncssh read each SSH configuration that OpenSSH reads.
+
+asyncssh refuses a comment behind a value, a time such as 1m, and other encodings than the system's.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from glob import glob
+from pathlib import Path
+
+from shardlift.config.reading import text_of
+
+_WORD = re.compile(r"""(?:"(?:\\.|[^"\\])*"|'[^']*'|\\.|[^\s"'\\])+""")
+_KEYWORD = re.compile(r"""\s*"?(\w+)""")
+_WHOLE_LINE = {"proxycommand", "remotecommand", "localcommand", "knownhostscommand"}
+_TIMES = {"connecttimeout", "serveraliveinterval"}
+_TIME = re.compile(r"(?<![\w.])((?:\d+[smhdw]?)+)(?=\"?\s*$)", re.IGNORECASE)
+_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
+_DEPTH_MAX = 16  # as in OpenSSH
+
+
+def for_asyncssh(file: str, folder: Path, depth: int = 0) -> str:
+    """Return the file, or a copy in this folder that means the same and that asyncssh accepts.
+
+    The copy has the whole path of the file below the folder. So without the folder, an error names the file of people.
+    Raises OSError or ValueError if OpenSSH could not read the file either.
+    """
+    content = Path(file).expanduser().read_bytes()
+    lines = text_of(content, "#").splitlines()
+    plain = [_plain(line, folder, depth) for line in lines]
+    if plain == lines and content.isascii():
+        return file
+    copy = folder / Path(file).expanduser().absolute().relative_to("/")
+    copy.parent.mkdir(parents=True, exist_ok=True)
+    copy.write_text("\n".join(plain) + "\n", "utf-8")
+    return str(copy)
+
+
+def _plain(line: str, folder: Path, depth: int) -> str:
+    """Return the line without its comment, and with times in seconds. The number of lines stays, for error messages."""
+    found = _KEYWORD.match(line)
+    keyword = found[1].lower() if found else ""
+    if keyword in _WHOLE_LINE:
+        return line
+    comment = next((word.start() for word in _WORD.finditer(line) if word[0].startswith("#")), None)
+    if comment is not None:
+        line = line[:comment].rstrip()
+    if keyword in _TIMES:
+        return _TIME.sub(lambda time: str(_seconds(time[1])), line)
+    if keyword == "include" and depth < _DEPTH_MAX:
+        return _included(line, folder, depth)
+    return line
+
+
+def _seconds(time: str) -> int:
+    parts = re.findall(r"(\d+)([a-z]?)", time.lower())
+    return sum(int(count) * _SECONDS[unit or "s"] for count, unit in parts)
+
+
+def _included(line: str, folder: Path, depth: int) -> str:
+    """Return the line, with copies instead of the files that need one."""
+    places = [Path("~/.ssh").expanduser() / Path(pattern).expanduser() for pattern in shlex.split(line)[1:]]
+    files = [file for place in places for file in sorted(glob(str(place))) if Path(file).is_file()]  # noqa: PTH207  (the pattern is a whole path)
+    readable = [for_asyncssh(file, folder, depth + 1) for file in files]
+    return line if readable == files else f"Include {shlex.join(readable)}"

@@ -1,0 +1,423 @@
+"""SSH connections by the user's own configuration. Each refusal becomes one sentence with its remedy.
+
+asyncssh takes about half a second to import, so only `hosts.ssh` imports this module, and late.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import shlex
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import lru_cache
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import asyncssh
+
+from shardlift.errors import DriverError
+from shardlift.hosts.protocol import Completed, HostUnreachableError
+from shardlift.hosts.ssh.ssh_config import for_asyncssh
+from shardlift.text.printed import command
+
+_STDOUT_MAX = 4 * 2**20
+_STDERR_KEPT = _GREETING_MAX = 64 * 2**10
+# A login shell may print lines of its own first. The command's output begins after this line.
+_BEGIN = "shardlift-output:"
+_CONNECT_S = 15.0
+# A host that loses its power is noticed after 8 s.
+_ALIVE_EVERY_S, _ALIVE_MISSED_MAX = 2, 3
+
+_JUMP = re.compile(r"(?:(?P<user>.+)@)?\[?(?P<host>[^]@]+?)\]?(?::(?P<port>\d+))?")
+_USER_FILES, _GLOBAL_FILES = ("~/.ssh/known_hosts",), ("/etc/ssh/ssh_known_hosts",)
+_KEY_TYPES = (
+    *("ssh-ed25519", "ecdsa-sha2-nistp256", "ecdsa-sha2-nistp384", "ecdsa-sha2-nistp521"),
+    *("rsa-sha2-512", "rsa-sha2-256"),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Destination:
+    """Where a connection leads. `user` and `port` None: as the SSH configuration says. `jump`: the jump host before."""
+
+    host: str
+    user: str | None = None
+    port: int | None = None
+    jump: Destination | None = None
+
+
+class Connections:
+    """One connection for each destination. It opens at the first use, and again after a loss.
+
+    Hosts behind the same jump host share the connection to it. `user` None: as the SSH configuration says. `config` is
+    the path of that configuration, empty for `~/.ssh/config` and then `system`.
+    """
+
+    def __init__(self, user: str | None, config: str, system: str) -> None:
+        self._user = user
+        self._config = config
+        self._system = system
+        self._opened: dict[Destination, asyncio.Task[asyncssh.SSHClientConnection]] = {}
+        self._closed = False
+
+    async def user(self, host: str) -> str:
+        """Return the user that we log in as."""
+        return str((await self._connection(Destination(host, self._user))).get_extra_info("username"))
+
+    async def execute(self, host: str, command: str, stdin: bytes, answer: tuple[str, str] | None = None) -> Completed:
+        """Run the command to its end. Raises HostUnreachableError if the connection is lost before.
+
+        `answer`: a question and its answer. When the question appears on stderr, we send the answer as a line before
+        `stdin`. Without the question we send nothing.
+        """
+        to = Destination(host, self._user)
+        connection = await self._connection(to)
+        exchange = _Exchange(stdin, answer)
+        command = f"echo {_BEGIN}; {command}"
+        try:
+            channel, _ = await connection.create_session(
+                lambda: exchange, command, encoding=None, request_pty=False, env=None, send_env=None
+            )
+            await channel.wait_closed()
+        except asyncssh.ChannelOpenError as error:
+            if connection.is_closed():
+                raise _lost(to, error.reason) from None
+            raise HostUnreachableError(
+                f"{to.host} did not start another command: {error.reason}",
+                remedy=f"look for commands that hang on {to.host}, and for MaxSessions below 10 in its sshd_config",
+            ) from None
+        except (asyncssh.Error, OSError) as error:
+            raise _lost(to, str(error)) from None
+        finally:
+            exchange.abort()
+        code = channel.get_returncode()
+        # Some servers send no end of the output. Then the output is whole only if the connection outlives the command.
+        if code is None or (connection.is_closed() and not exchange.at_end):
+            raise _lost(to, str(exchange.loss or "it did not report the end"))
+        return exchange.completed(to, code)
+
+    async def close(self) -> None:
+        """Close all connections. Commands that run end with HostUnreachableError."""
+        self._closed = True
+        for task in self._opened.values():
+            task.cancel()
+        for opened in await asyncio.gather(*self._opened.values(), return_exceptions=True):
+            if isinstance(opened, asyncssh.SSHClientConnection):
+                opened.close()
+                await opened.wait_closed()
+
+    async def _connection(self, to: Destination) -> asyncssh.SSHClientConnection:
+        """Return the open connection. All callers wait for one attempt, which goes on if one of them gives up."""
+        task = self._opened.get(to)
+        if not self._closed and (task is None or (task.done() and not _usable(task))):
+            task = self._opened[to] = asyncio.create_task(self._open(to))
+        if task is not None:
+            await asyncio.wait((task,))
+        if task is None or task.cancelled():
+            raise _unreachable(to, "Shardlift has closed its connections")
+        return task.result()
+
+    async def _open(self, to: Destination) -> asyncssh.SSHClientConnection:
+        with TemporaryDirectory(prefix="shardlift-ssh-") as folder:
+            return await self._open_with(to, folder)
+
+    async def _open_with(self, to: Destination, folder: str) -> asyncssh.SSHClientConnection:
+        """Open the connection. `folder` is for copies of files that asyncssh would refuse."""
+        try:
+            setup = await self._setup(to, Path(folder))
+            tunnel = await self._connection(setup.jump) if setup.jump else None
+            async with asyncio.timeout(_CONNECT_S):
+                return await setup.connect(tunnel)
+        except asyncssh.Error as error:
+            raise _unreachable(to, error.reason) from None
+        except TimeoutError:
+            raise _unreachable(to, f"it did not answer within {_CONNECT_S:g} s") from None
+        except (OSError, ValueError) as error:
+            if isinstance(error, OSError) and error.filename is None:
+                raise _unreachable(to, _reason(error)) from None
+            raise DriverError(
+                f"Shardlift cannot use the SSH configuration for {to.host}: {str(error).replace(folder, '')}",
+                remedy="correct the file that SHARDLIFT_SSH_CONFIG names, by default ~/.ssh/config, then retry",
+            ) from None
+
+    async def _setup(self, to: Destination, folder: Path) -> _Setup:
+        if self._config:
+            return await _Setup.read(to, self._config, (for_asyncssh(self._config, folder),))
+        own = tuple(for_asyncssh(file, folder) for file in _existing(("~/.ssh/config",)))
+        with suppress(ValueError):  # asyncssh may not understand a file that OpenSSH's packages have written
+            system = tuple(for_asyncssh(file, folder) for file in _existing((self._system,)))
+            return await _Setup.read(to, "", (*own, *system))
+        return await _Setup.read(to, "", own)
+
+
+class _Client(asyncssh.SSHClient):
+    """Keep the host key that known_hosts does not have, and offer the keys of the agent last.
+
+    The library offers them first, and a server ends the login after six wrong keys. `agent`: its socket. `named`: the
+    public keys of the configuration, which come before others; with `only`, no others come.
+    """
+
+    refused: asyncssh.SSHKey | None = None
+
+    def __init__(self, agent: str, named: Collection[bytes], *, only: bool) -> None:
+        self._path, self._named, self._only = agent, named, only
+        self._agent: asyncssh.SSHAgentClient | None = None
+
+    async def public_key_auth_requested(self) -> list[asyncssh.SSHKeyPair] | None:
+        if not self._path or self._agent is not None:
+            return None
+        try:
+            self._agent = await asyncssh.connect_agent(self._path)
+            keys = await self._agent.get_keys()
+        except (OSError, ValueError, asyncssh.Error):  # there is no agent
+            return None
+        known = [key for key in keys if key.public_data in self._named]
+        return known + ([] if self._only else [key for key in keys if key not in known]) or None
+
+    def leave_agent(self) -> None:
+        if self._agent is not None:
+            self._agent.close()
+
+    def validate_host_public_key(self, host: str, addr: str, port: int, key: asyncssh.SSHKey) -> bool:  # noqa: ARG002
+        self.refused = key
+        return False
+
+
+class _Exchange(asyncssh.SSHClientSession[bytes]):
+    """The input and output of one command. All output is read, and a part of it kept."""
+
+    def __init__(self, stdin: bytes, answer: tuple[str, str] | None) -> None:
+        self._stdin = stdin
+        self._question, self._answer = (part.encode() for part in answer or ("", ""))
+        self._waits = answer is not None
+        self._channel: asyncssh.SSHClientChannel[bytes] | None = None
+        self._stdout, self._stderr = bytearray(), bytearray()
+        self._stdout_bytes = 0
+        self.at_end = False
+        self.loss: Exception | None = None
+
+    def connection_made(self, chan: asyncssh.SSHClientChannel[bytes]) -> None:
+        self._channel = chan
+
+    def session_started(self) -> None:
+        if not self._waits:
+            self._send(self._stdin)
+
+    def data_received(self, data: bytes, datatype: int | None) -> None:
+        if datatype is None:
+            self._stdout_bytes += len(data)
+            self._stdout += data[: _GREETING_MAX + _STDOUT_MAX - len(self._stdout)]
+            return
+        self._stderr += data
+        if self._waits and self._question in self._stderr:
+            self._waits = False
+            self._stderr.clear()
+            self._send(self._answer + b"\n" + self._stdin)
+        del self._stderr[:-_STDERR_KEPT]
+
+    def eof_received(self) -> bool:
+        self.at_end = True
+        return True
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.loss = exc
+
+    def abort(self) -> None:
+        """Give up the command if it still runs. It may go on without us."""
+        if self._channel is not None:
+            self._channel.abort()
+
+    def completed(self, to: Destination, code: int) -> Completed:
+        greeting, begun, output = bytes(self._stdout).partition(f"{_BEGIN}\n".encode())
+        if not begun:  # the login ran something else, or nothing
+            greeting, output = b"", greeting
+        printed = self._stdout_bytes - len(greeting) - len(begun)
+        if printed > _STDOUT_MAX or self._stdout_bytes > len(self._stdout):
+            raise DriverError(
+                f"a command on {to.host} printed {printed} bytes, and Shardlift reads at most {_STDOUT_MAX}",
+                remedy="find out what is so large there, then retry",
+            )
+        stderr = self._stderr.replace(self._question, b"") if self._question else self._stderr
+        return Completed(code if code >= 0 else 128 - code, output, stderr.decode(errors="replace"))
+
+    def _send(self, data: bytes) -> None:
+        assert self._channel is not None, "the session has started"
+        with suppress(BrokenPipeError):  # the command has ended without reading this
+            self._channel.write(data)
+            self._channel.write_eof()
+
+
+@dataclass(frozen=True, slots=True)
+class _Setup:
+    """What the SSH configuration and known_hosts say about one destination. `options` are those of `connect`.
+
+    `config`: the file that a person would have to name, or nothing.
+    """
+
+    to: Destination
+    config: str
+    found: asyncssh.SSHClientConnectionOptions
+    known_files: tuple[str, ...]
+    options: dict[str, Any]
+
+    @classmethod
+    async def read(cls, to: Destination, config: str, files: tuple[str, ...]) -> _Setup:
+        """Read the files of the configuration; the first one wins. Raises OSError or ValueError if one is unusable."""
+        options: dict[str, Any] = {"host": to.host, "config": list(files)}
+        options |= {"username": to.user} if to.user else {}
+        options |= {"port": to.port} if to.port else {}
+        found = await asyncssh.SSHClientConnectionOptions.construct(**options, client_keys=None)
+        said = found.config.get
+        own = [file for file in said("UserKnownHostsFile") or () if file != os.devnull]
+        known_files = _existing(own or _USER_FILES) + _existing(said("GlobalKnownHostsFile") or _GLOBAL_FILES)
+        options["known_hosts"] = known = _known_hosts(known_files)
+        trusted, authorities, *_ = known.match(found.host_key_alias or found.host, "", found.port)
+        if not authorities and not said("HostKeyAlgorithms"):
+            # First the types that we know, but all of them: a host that was installed again may have another type.
+            types = {kind.decode() for key in trusted for kind in key.sig_algorithms}
+            options["server_host_key_algs"] = sorted(_KEY_TYPES, key=lambda kind: kind not in types)
+        if said("IdentityFile"):  # asyncssh fails if one is missing; OpenSSH does not
+            options |= {"client_keys": [*_existing(said("IdentityFile"))], "ignore_encrypted": True, "agent_path": None}
+        return cls(to, config, found, known_files, options)
+
+    @property
+    def jump(self) -> Destination | None:
+        return self.to.jump or _jump_of(self.to, self.found.tunnel)
+
+    async def connect(self, tunnel: asyncssh.SSHClientConnection | None) -> asyncssh.SSHClientConnection:
+        said = self.found.config.get
+        files: tuple[str, ...] = tuple(said("IdentityFile") or ())  # type: ignore[arg-type]
+        agent = str(said("IdentityAgent") or os.environ.get("SSH_AUTH_SOCK", "")) if files else ""
+        client = _Client(agent, _public_keys(files), only=bool(said("IdentitiesOnly")))
+        try:
+            return await asyncssh.connect(
+                **self.options, tunnel=tunnel, client_factory=lambda: client, agent_forwarding=False,
+                connect_timeout=None, keepalive_interval=_ALIVE_EVERY_S, keepalive_count_max=_ALIVE_MISSED_MAX,
+            )  # fmt: skip
+        except asyncssh.HostKeyNotVerifiable as error:
+            raise self._refused_key(client.refused, error.reason) from None
+        except asyncssh.PermissionDenied:
+            raise self._refused_login() from None
+        finally:
+            client.leave_agent()
+
+    def _refused_key(self, key: asyncssh.SSHKey | None, reason: str) -> DriverError:
+        host, by_hand = self.to.host, self._by_hand()
+        if key is None:  # revoked, or a certificate that is not valid
+            return DriverError(
+                f"Shardlift does not trust the host key of {host}: {reason}",
+                remedy=f"find out why with `{by_hand}`, then retry",
+            )
+        shown = f"{key.algorithm.decode()} {key.get_fingerprint()}"
+        if os.devnull in str(self.found.config.get("UserKnownHostsFile")):  # then ssh records no key
+            scan = shlex.join(["ssh-keyscan", "-p", str(self.found.port), self.found.host])
+            by_hand = f"{scan} >>~/.ssh/known_hosts"
+        compare = (
+            f"run `{by_hand}` as Shardlift's user. Accept the key only if the host itself shows this fingerprint: "
+            f"`ssh-keyscan localhost | ssh-keygen -lf -`"
+        )
+        name = self.found.host_key_alias or self.found.host
+        if self.found.port != asyncssh.DEFAULT_PORT and not self.found.host_key_alias:
+            name = f"[{name}]:{self.found.port}"
+        for file in self.known_files:
+            if _known_hosts((file,)).match(name, "", None)[0]:
+                return DriverError(
+                    f"the host key of {host} has changed: it is now {shown}, and {file} has another one. Perhaps "
+                    f"another machine answers in its place",
+                    remedy=f"find out why. If someone installed the host again, run "
+                    f"`{command('ssh-keygen -R {} -f {}', name, file)}`. Then {compare}",
+                )
+        return DriverError(f"the host key of {host} is not known: {shown}", remedy=compare)
+
+    def _refused_login(self) -> DriverError:
+        remedy = f"make `{self._by_hand()}` work without a question for Shardlift's user, then retry"
+        keys = self.options.get("client_keys") or map(str, _expanded("~/.ssh").glob("id_*"))
+        for key in filter(_has_passphrase, keys):
+            remedy = (
+                f"the key {key} has a passphrase. Run `{command('ssh-add {}', key)}`, and start Shardlift with the "
+                f"same SSH_AUTH_SOCK. If that does not help, {remedy}"
+            )
+            break
+        return DriverError(f"{self.to.host} refuses the SSH login of {self.found.username}", remedy=remedy)
+
+    def _by_hand(self) -> str:
+        """Return the command that a person would run."""
+        config = ["-F", self.config] if self.config else []
+        port = ["-p", str(self.to.port)] if self.to.port else []
+        return shlex.join(["ssh", *config, *port, f"{self.to.user}@{self.to.host}" if self.to.user else self.to.host])
+
+
+def _public_keys(files: Iterable[str]) -> frozenset[bytes]:
+    """Return the public keys that belong to these files. A private key with a passphrase has one beside it."""
+    found = set()
+    for file in _existing([f"{file}.pub" for file in files]):
+        with suppress(OSError, asyncssh.KeyImportError):
+            found.add(asyncssh.read_public_key(file).public_data)
+    return frozenset(found)
+
+
+def _jump_of(to: Destination, spec: object) -> Destination | None:
+    """Return the last jump host of a ProxyJump, with those before it."""
+    jump = None
+    for hop in spec.split(",") if isinstance(spec, str) else ():
+        found = _JUMP.fullmatch(hop.strip())
+        if found is None:
+            raise ValueError(f"ProxyJump {spec!r} is not [user@]host[:port]")
+        jump = Destination(found["host"], found["user"], int(found["port"]) if found["port"] else None, jump)
+    if jump == to:
+        raise ValueError(f"the ProxyJump of {to.host} leads back to it")
+    return jump
+
+
+def _usable(task: asyncio.Task[asyncssh.SSHClientConnection]) -> bool:
+    return not task.cancelled() and task.exception() is None and not task.result().is_closed()
+
+
+def _known_hosts(files: tuple[str, ...]) -> asyncssh.SSHKnownHosts:
+    return _parsed(tuple((file, Path(file).stat().st_mtime_ns) for file in files))
+
+
+@lru_cache(maxsize=8)  # each key takes 0.1 ms, and hundreds of hosts may read the same thousands
+def _parsed(files: tuple[tuple[str, int], ...]) -> asyncssh.SSHKnownHosts:
+    return asyncssh.import_known_hosts(
+        "\n".join(Path(file).read_bytes().decode("utf-8", "replace") for file, _ in files)
+    )
+
+
+def _existing(paths: Iterable[str]) -> tuple[str, ...]:
+    return tuple(str(path) for path in map(_expanded, paths) if path.is_file())
+
+
+def _expanded(path: str) -> Path:
+    return Path(path).expanduser()
+
+
+def _has_passphrase(key: str) -> bool:
+    try:
+        asyncssh.read_private_key(key)
+    except (OSError, ValueError) as error:
+        return str(error).startswith("Passphrase")
+    return False
+
+
+def _reason(error: OSError) -> str:
+    """Return what the system says. asyncio has other words there, and the resolver has numbers of its own."""
+    return os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or str(error)
+
+
+def _lost(to: Destination, why: str) -> HostUnreachableError:
+    return HostUnreachableError(
+        f"Shardlift lost the connection to {to.host} during a command: {why}",
+        remedy=f"check whether {to.host} runs, then retry",
+    )
+
+
+def _unreachable(to: Destination, why: str) -> HostUnreachableError:
+    return HostUnreachableError(
+        f"Shardlift cannot reach {to.host} over SSH: {why}",
+        remedy=f"check that {to.host} runs and that a firewall lets SSH through, then retry",
+    )

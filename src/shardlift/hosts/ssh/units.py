@@ -1,0 +1,400 @@
+"""Nodes that systemd runs, from a package or an archive: their releases, rehearsals and configuration."""
+
+# ruff: noqa: ARG002  # the protocol names the arguments
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from shardlift.errors import DriverError, NotFoundError
+from shardlift.hosts.activity import doing
+from shardlift.hosts.agent.driver import LOOK_S, AgentDriver
+from shardlift.hosts.agent.node import UnitState, now_s
+from shardlift.hosts.agent.systemd import PART_BYTES, HostAgent, JobState
+from shardlift.hosts.at_once import on_each
+from shardlift.hosts.configuration.change import Change
+from shardlift.hosts.configuration.jvm_options import LOGGING, OPTIONS, with_defaults
+from shardlift.hosts.configuration.moved_settings import without_bootstrap
+from shardlift.hosts.configuration.translate import Release, translate_settings
+from shardlift.hosts.moving.transport_certificates import transport_certificates
+from shardlift.hosts.protocol import CannotRevertError, HostUnreachableError, ProcessSeen, Restored, Revertible
+from shardlift.images.archive import digest
+from shardlift.images.catalogue import Catalogue
+from shardlift.images.store import ImageStore
+from shardlift.model import EngineKind, HostReport, Image, Node, Rehearsal, Version
+
+_BEGUN_S = 20.0  # from the request to start until systemd has a process
+_PREPARED_S = 900.0  # the same, while commands of ExecStartPre= run
+_INSTALLED_S = 1800.0
+_REBOOTS_MAX = 2  # during one installation
+_REVERT_STOP_S = 60.0  # the node has failed already, and is in no cluster
+_DEFAULTS = (OPTIONS, LOGGING)
+_RELEASES = frozenset({"deb", "rpm", "tar"})
+_PROPOSED = (".dpkg-dist", ".rpmnew")
+
+
+class Units(AgentDriver, Revertible):
+    """The nodes of one cluster. `units`: the systemd unit of each node, by its name.
+
+    `agent_of` returns the agent of the host with this address.
+    """
+
+    inspects = True
+
+    def __init__(
+        self,
+        nodes: Collection[Node],
+        units: Mapping[str, str],
+        agent_of: Callable[[str], HostAgent],
+        catalogue: Catalogue,
+        images: ImageStore,
+    ) -> None:
+        self._nodes = tuple(nodes)
+        self._hosts = {node.address: node for node in nodes}
+        self._units = units
+        self.agent_of = agent_of
+        self._catalogue = catalogue
+        self._images = images
+        self._defaults: dict[tuple[str, Version, str], bytes] = {}  # files as releases bring them, by node
+        self._kinds: dict[str, str] = {}  # deb, rpm or archive, by node
+
+    async def inspect(self, nodes: Collection[Node], rehearse: Image | None = None) -> Mapping[str, HostReport]:
+        """Inspect all hosts at once. Nodes that share a host have their rehearsals in turn."""
+        turns = defaultdict[str, asyncio.Lock](asyncio.Lock)
+
+        async def on(node: Node) -> HostReport:
+            with doing(node.name, "reads its installation and its package sources"):
+                seen = await self.agent_of(node.address).inspect(self.unit(node))
+            report = replace(seen, sendable=self._images.extras.all(str(self.release(node).engine)))
+            if rehearse is None or report.installed.version == str(rehearse.version):
+                return report
+            if report.installed.package != rehearse.engine:  # it would fetch the wrong package; the check blocks
+                return report
+            async with turns[node.address]:
+                with doing(node.name, f"rehearses the start with {rehearse.reference}") as activity:
+                    rehearsal = await self._rehearse(node, report, rehearse)
+                    if rehearsal.earlier:
+                        activity.what = f"has rehearsed {rehearse.reference} before, and nothing has changed"
+            return replace(report, rehearsal=rehearsal)
+
+        return {node.name: report for node, report in zip(nodes, await on_each(nodes, on), strict=True)}
+
+    async def inspect_start(self, nodes: Collection[Node]) -> Mapping[str, HostReport]:
+        async def on(node: Node) -> HostReport:
+            agent = self.agent_of(node.address)  # it asks once, because the host may be dead
+            try:
+                with doing(node.name, "reads what its next start needs"):
+                    report = await agent.startable(self.unit(node))
+                    own = await agent.read(self.unit(node), *self.settings_files(node)) if report.certificates else None
+            except DriverError as error:
+                return HostReport(unasked=f"{error.message}; {error.remedy}" if error.remedy else error.message)
+            files = await asyncio.to_thread(transport_certificates, own, report.config) if own else ()
+            return replace(report, transport_certificates=files)
+
+        return {node.name: report for node, report in zip(nodes, await on_each(nodes, on), strict=True)}
+
+    async def _rehearse(self, node: Node, report: HostReport, image: Image) -> Rehearsal:
+        """Start a copy of the node with the image and with the files that Shardlift would give it."""
+        unit, package = self.unit(node), str(image.engine)
+        edited = (OPTIONS,) if f"{report.config}/{OPTIONS}" in report.edited else ()
+        keeps = _DEFAULTS if report.installed.kind == "archive" else edited
+        try:
+            changes = await self._changes(node, image, keeps)
+        except HostUnreachableError:
+            raise
+        except DriverError as error:  # only a person can decide what the file should say
+            return Rehearsal(starts=False, cause=f"{error.message}; {error.remedy}")
+        files = {name: change.content for name, change in changes.items()}
+        ended = await self.agent(node).rehearse(unit, package, str(image.version), files)
+        if ended.starts is False:
+            present = report.installed.version
+            again = await self.agent(node).rehearse(unit, package, present, {})
+            ended = replace(ended, restarts=again.starts)
+        return replace(
+            ended,
+            changes=tuple(note for change in changes.values() for note in change.notes),
+            diffs=tuple(change.diff for change in changes.values() if change.diff),
+        )
+
+    async def _changes(self, node: Node, image: Image, keeps: Collection[str]) -> dict[str, Change]:
+        """Return the files that the node needs for the image, by their names, without those that stay.
+
+        The rehearsal and the upgrade both use this. A file that fits already does not change again. `keeps`: the files
+        with defaults that no package manager replaces.
+        """
+        source, settings = self.release(node), f"{image.engine}.yml"
+        changes: dict[str, Change] = {}
+        for name in (settings, *keeps):
+            own = await self.read(node, name)
+            if own is None:
+                continue
+            if name == settings:
+                change = await asyncio.to_thread(translate_settings, own, source, _release(image))
+            else:
+                change = await self._with_defaults(node, image, name, own)
+            changes |= {name: change} if change.content != own else {}
+        return changes
+
+    async def _with_defaults(self, node: Node, image: Image, name: str, own: bytes) -> Change:
+        """Return the file with the defaults of the image, and with all that people have changed."""
+        source = self.release(node)
+        old, new = await self._packaged(node, source.version, name), await self._packaged(node, image.version, name)
+        fit = partial(with_defaults, name, own, new, old=source if old is None else old)
+        oldest, newest = fit(image.java_min), fit(image.java_max)
+        if oldest == newest:  # ask the host for its Java only if this makes a difference
+            return newest
+        return fit(_java(await self.agent(node).inspect(self.unit(node)), image))
+
+    async def _packaged(self, node: Node, version: Version, name: str) -> bytes | None:
+        unit, package = self.unit(node), str(self.release(node).engine)
+        file = node.name, version, name
+        content = self._defaults.get(file) or await self.agent(node).packaged(unit, package, str(version), name)
+        if content:
+            self._defaults[file] = content
+        return content
+
+    async def prepare(self, image: Image) -> None:
+        """Bring the release and the plugins to all hosts, so that nothing can be missing after a node has stopped.
+
+        Packages come from the host's own source, or else from here.
+        """
+        hosts = [node for node in self._hosts.values() if not self._has(node, image)]
+        await on_each(hosts, partial(self._bring, image))
+
+    async def _bring(self, image: Image, node: Node) -> None:
+        package, version, unit = str(image.engine), str(image.version), self.unit(node)
+        with doing(node.name, f"gets {image.reference}"):
+            kind = self._kinds[node.name] = (await self.agent(node).installed(unit)).kind
+            there = await self.agent(node).staged(package, version)
+            names = {name for of, name in self._images.extras.all(package) if of == version} - there - _RELEASES
+            if names:
+                names &= {plugin.name for plugin in await self.agent(node).plugins(unit)}
+            files = {name: self._images.extras.find(image.reference, name) for name in names}
+            if not there & _RELEASES:
+                if kind == "archive":
+                    files["tar"] = await asyncio.to_thread(self._images.tar, image)
+                else:
+                    await self.stage(node, kind, package, version)
+            for name, path in files.items():
+                if path is not None:
+                    await self.send(node, (package, version, name), path)
+            # The host may have to decompress the whole release for these files. No stopped node should wait for that.
+            for name in _DEFAULTS if kind == "archive" else (OPTIONS,):
+                await self._packaged(node, image.version, name)
+
+    async def stage(self, node: Node, kind: str, package: str, version: str) -> None:
+        """Let the host download the package. If it cannot, send the one that people have given to Shardlift."""
+        try:
+            await self.agent(node).stage(package, version)
+        except HostUnreachableError:
+            raise
+        except DriverError:
+            path = self._images.extras.find(f"{package}:{version}", kind)
+            if path is None:
+                raise
+            await self.send(node, (package, version, kind), path)
+
+    async def send(self, node: Node, file: tuple[str, str, str], path: Path) -> None:
+        """Send a file in parts. After a lost connection, the present part is sent again.
+
+        `file`: package, version and name, as the host agent knows it.
+        """
+        part = 0
+        with path.open("rb") as source:
+            while content := await asyncio.to_thread(source.read, PART_BYTES):
+                await self.agent(node).receive(*file, part, content)
+                part += 1
+        sha256 = await asyncio.to_thread(digest, path)
+        await self.agent(node).received(*file, sha256)
+
+    async def image_ready(self, image: Image, node: Node | None = None) -> bool:
+        async def ready(node: Node) -> bool:
+            staged = await self.agent(node).staged(str(image.engine), str(image.version))
+            return self._has(node, image) or bool(staged & _RELEASES)
+
+        return all(await on_each(self._hosts.values(), ready) if node is None else [await ready(node)])
+
+    async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> ProcessSeen:
+        unit = self.unit(node)
+        if (seen := await self.process(node)) is not None:
+            return seen
+        await self.agent(node).start(unit)
+        begun_s = now_s()
+        while True:
+            look = await self.agent(node).process(unit)
+            if (seen := look.living) is not None:
+                return seen
+            prepares = look.state is UnitState.STARTING and look.result == "success"
+            if look.state is UnitState.FAILED or now_s() > begun_s + (_PREPARED_S if prepares else _BEGUN_S):
+                raise DriverError(
+                    f"{unit} does not start on {node.name}: systemd reports {look.state}, {look.result}",
+                    remedy=f"run `journalctl -u {unit}` there, remove the cause, then retry",
+                )
+            await asyncio.sleep(LOOK_S)
+
+    async def leave_note(self, node: Node, lines: Sequence[str], *, key: str) -> None:
+        await self.agent(node).note(key, self.unit(node), lines)
+
+    async def errands_done(self, node: Node, *, key: str, script: bool, reboot: bool) -> bool:
+        if reboot and not await self.agent(node).rebooted(key, self.unit(node)):
+            return False
+        return await super().errands_done(node, key=key, script=script, reboot=False)
+
+    async def current_image(self, node: Node) -> str | None:
+        installed = await self.agent(node).installed(self.unit(node))
+        if installed.state != "installed":
+            return None
+        reference, release = f"{installed.package}:{installed.version}", self.release(node)
+        if (
+            installed.package != release.engine
+        ):  # such as wazuh-indexer, which counts its own versions and never changes
+            return node.image_id
+        try:
+            return self._catalogue.find(reference).id
+        except NotFoundError:  # the catalogue need not know what a host has
+            return reference
+
+    async def switch(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
+        """Install the staged package, unless the node has this release already."""
+        if fresh_data:
+            await self.agent(node).empty(key, self.unit(node))
+        if self._has(node, image):
+            return fresh_data
+        return await self._install(node, str(image.engine), str(image.version), key)
+
+    async def _install(self, node: Node, package: str, version: str, key: str) -> bool:
+        """Install a version that is on the host, and return whether it is new there. After a reboot, begin again."""
+        install = partial(self.agent(node).install, key, self.unit(node), package, version)
+        is_new = await install()
+        until_s, interrupted = now_s() + _INSTALLED_S, 0
+        while True:
+            seen = await self.agent(node).installing(key)
+            if seen.state is JobState.DONE:
+                return is_new
+            if seen.state is JobState.INTERRUPTED and interrupted < _REBOOTS_MAX:
+                interrupted += 1
+                await install()
+                continue
+            if seen.state is not JobState.RUNNING or now_s() > until_s:
+                raise DriverError(
+                    f"{package}:{version} is not installed on {node.name}: {seen.failure or seen.state}",
+                    remedy=seen.remedy or "retry: Shardlift repeats the installation, and repairs the package",
+                )
+            await asyncio.sleep(LOOK_S)
+
+    async def restore(self, node: Node, image: Image, *, key: str, zone: str | None = None) -> Restored:
+        """Change what the target refuses in files that operators have edited. The package has replaced all others.
+
+        Until this ends, nothing can start the engine.
+        """
+        try:
+            changes = await self._restored(node, image, key)
+        finally:  # also if only a person can decide what a file should say, because that person must start the engine
+            proposed = await self.agent(node).finish(key, self.unit(node))
+        kept = tuple(name.removesuffix(end) for name in proposed for end in _PROPOSED if name.endswith(end))
+        return Restored(
+            already=False,
+            translated=tuple(note for change in changes for note in change.notes),
+            kept=kept,
+            diffs=tuple(change.diff for change in changes if change.diff),
+        )
+
+    async def _restored(self, node: Node, image: Image, key: str) -> list[Change]:
+        """Write all files that need a change, and return the changes."""
+        unit = self.unit(node)
+        if self._has(node, image):
+            return await self._restored_empty(node, image, key)
+        keeps: tuple[str, ...] = _DEFAULTS
+        if (self._kinds.get(node.name) or (await self.agent(node).installed(unit)).kind) != "archive":
+            # The package manager has replaced this file, unless people had edited it. The package may append lines.
+            saved = await self.agent(node).saved(key, unit, OPTIONS)
+            present = await self.read(node, OPTIONS)
+            keeps = (OPTIONS,) if saved and present and present.startswith(saved) else ()
+        changes = await self._changes(node, image, keeps)
+        for name, change in changes.items():
+            await self.agent(node).write(key, unit, name, change.content)
+        return list(changes.values())
+
+    async def _restored_empty(self, node: Node, image: Image, key: str) -> list[Change]:
+        """Return the change of the settings of a node that returns empty, with the release that it had."""
+        unit, file = self.unit(node), f"{image.engine}.yml"
+        change = without_bootstrap(await self.read(node, file) or b"", file)
+        if change.diff:
+            await self.agent(node).write(key, unit, file, change.content)
+        return [change] if change.diff else []
+
+    async def revert(self, node: Node, *, key: str) -> str:
+        """Install the old version again, with the files from before. The node keeps its data."""
+        release, unit = self.release(node), self.unit(node)
+        package, version = str(release.engine), str(release.version)
+        installed = await self.agent(node).installed(unit)
+        try:
+            if installed.kind != "archive":  # its old folder is still there
+                await self.stage(node, installed.kind, package, version)
+        except HostUnreachableError:
+            raise
+        except DriverError as error:
+            raise CannotRevertError(error.message, remedy=error.remedy) from None
+        if not await self.agent(node).revert(key, unit):
+            raise CannotRevertError("it did not start before either")
+        await self.stop(node, timeout_s=_REVERT_STOP_S)
+        await self._install(node, package, version, key)
+        await self.start(node)
+        return f"{package}:{version}"
+
+    def _has(self, node: Node, image: Image) -> bool:
+        """Whether the node has run this very release before. Then no package has to change."""
+        return self.release(node) == _release(image)
+
+    def release(self, node: Node) -> Release:
+        """Return the release that the node ran before. Without an image, its id is `engine:version`."""
+        try:
+            return _release(self._catalogue.find(node.image_id))
+        except NotFoundError:
+            engine, _, version = node.image_id.partition(":")
+            return Release(EngineKind(engine), Version.parse(version), secured=True)
+
+    async def discard(self, node: Node, *, key: str) -> None:
+        await super().discard(node, key=key)
+        await self.agent(node).discard(key, self.unit(node))
+
+    async def tidy(self, *, key: str, hosts: Collection[str] = ()) -> None:
+        await on_each(self._hosts.values(), lambda node: self.agent(node).tidy(key))
+        for address in {*hosts} - {*self._hosts}:
+            with suppress(HostUnreachableError):  # it may be gone for ever; until it is tidy, no engine starts there
+                await self.agent_of(address).tidy(key)
+
+    def agent(self, node: Node) -> HostAgent:
+        return self.agent_of(node.address).patient
+
+    def settings_files(self, node: Node) -> tuple[str]:
+        return (f"{self.release(node).engine}.yml",)
+
+    def unit(self, node: Node) -> str:
+        if node.name not in self._units:
+            raise DriverError(
+                f"Shardlift does not know the systemd unit of {node.name}",
+                remedy="run `shardlift cluster adopt` again, with --ssh",
+            )
+        return self._units[node.name]
+
+
+def _release(image: Image) -> Release:
+    return Release(image.engine, image.version, secured=True)
+
+
+def _java(report: HostReport, image: Image) -> int:
+    """Return the feature release that will run the node: the host's own Java, or the newest that the image runs on.
+
+    If the engine brings its own Java, the answer is the same before and after the installation.
+    """
+    if report.java.startswith(f"{report.home}/jdk/"):
+        return image.java_max
+    release = report.java_version.removeprefix("1.").partition(".")[0]
+    return int(release) if release.isdecimal() else image.java_max

@@ -1,0 +1,1 @@
+"""What Shardlift tells a person to do: remedies, commands and the runbook. Pure."""

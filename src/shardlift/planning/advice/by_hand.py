@@ -1,0 +1,203 @@
+"""What a person runs on a host to upgrade its node. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from shardlift.model import EngineKind, Image, NodePlan, NodeSeen, Policy
+from shardlift.releases.built_in import is_built_in
+from shardlift.releases.packages import is_packaged, product_at, unit_of, vendor_package
+from shardlift.text.printed import command, named
+
+# Plugins of the engine's makers, which have one file for each release.
+_PLUGIN = re.compile(r"(analysis|discovery|ingest|mapper|repository|store)-[a-z0-9-]+")
+_FILES = {
+    EngineKind.ELASTICSEARCH: "https://artifacts.elastic.co/downloads/elasticsearch-plugins/{0}/{0}-{1}.zip",
+    EngineKind.OPENSEARCH: "https://artifacts.opensearch.org/releases/plugins/{0}/{1}/{0}-{1}.zip",
+}
+_BUNDLED = re.compile(r"opensearch-.*|query-insights")  # the package replaces these itself
+# What each major version of OpenSearch wants otherwise in its jvm.options, as a pattern for grep and sed.
+_DIFFERENT = r"opensearch-agent\|arrow.memory\|java.security.manager\|SecuredForkJoin\|-XX:.*CMS\|-XX:.*ConcMark"
+
+
+def upgrade_commands(node: NodeSeen | None, image: Image) -> str | None:
+    """Return one line for a shell, or None if no such line would be right for the node.
+
+    What can fail comes before the stop. If a step fails, none follows, and systemd may start the engine again.
+    """
+    if node is None or not is_packaged(node) or node.engine is not image.engine or _unusual(node):
+        return None
+    if vendor_package(node, node.version) != vendor_package(node, image.version):  # dnf refuses such an exchange
+        return None
+    return command("sudo bash -ec {}", "; ".join(_steps(node, image)))
+
+
+def instruction(node: NodeSeen | None, image: Image) -> str:
+    """Return what to do on the host, as the rest of a sentence such as `on data-3, ...`."""
+    if node is None:  # nobody knows any more where it came from
+        return (
+            f"upgrade the node's own package, archive or container so that it runs {image.reference}, with the same "
+            "configuration and data folder, and start it"
+        )
+    if (commands := upgrade_commands(node, image)) is not None:
+        source = f"first add {needed} unless the host has it; then " if (needed := new_source(node, image)) else ""
+        zypper = ". If the host has zypper, do the same with it: download, stop, install, start"
+        return f"{source}run `{commands}`{zypper if node.installed_as == 'rpm' else ''}"
+    if other := _of_another_package(node, image):
+        return other
+    if node.engine is not image.engine:
+        return (
+            f"install {image.reference} beside {node.engine}, without starting it, and give it the settings, "
+            f"certificates and plugins of the node. Then stop and disable {node.engine}, give its data folder to "
+            f"{image.engine}, and start {image.engine}"
+        )
+    if node.installed_as == "docker":
+        return f"replace the container by one of {image.reference}, with the same settings and volumes"
+    plugins = ", its plugins for the same release," if _unusual(node) else ""
+    return (
+        f"download {image.reference}{plugins} and only then stop {image.engine}; install all with the same "
+        "configuration and data folder, and start it"
+    )
+
+
+def _of_another_package(node: NodeSeen, image: Image) -> str:
+    """Return what to do if the vendor's usual package would be the wrong one for the node, else nothing."""
+    if product := product_at(node.home):
+        return (
+            f"stop {product.package}, upgrade its package or container to the release of {product.maker} that contains "
+            f"{image.reference}, and start it. Install no package of the engine itself"
+        )
+    if node.installed_as not in {"deb", "rpm"} or node.engine is not image.engine:
+        return ""
+    if not is_packaged(node):
+        return (
+            f"upgrade the package that has {named(node.home)} to the release of its maker that contains "
+            f"{image.reference}, and restart the node. That is not the folder of the vendor's package"
+        )
+    old, new = vendor_package(node, node.version), vendor_package(node, image.version)
+    if old == new:
+        return ""
+    return (
+        f"download {image.reference} as the package {new}, with your plugins, and only then stop {image.engine}; "
+        f"replace the package {old} by it, with the same configuration and data folder, and start it"
+    )
+
+
+def restart_instruction(node: NodeSeen | None, policy: Policy) -> str:
+    """Return what to do on the host to restart the node, as `instruction` does for an upgrade."""
+    unit = None if node is None else unit_of(node)
+
+    def systemctl(verb: str) -> str:
+        if node is None or unit is None:
+            return f"{verb} the node"
+        run = f"run `{command('sudo systemctl {} {}', verb, unit)}`"
+        return run if is_packaged(node) else f"{run} (or {verb} its container)"  # a product looks the same in both
+
+    if not (policy.script or policy.reboot):
+        return systemctl("restart")
+    parts = [systemctl("stop")]
+    if policy.script:
+        parts.append(f"run {named(policy.script)}")
+    parts.append(
+        "reboot the host, and start the node unless it starts by itself" if policy.reboot else systemctl("start")
+    )
+    return ", then ".join(parts)
+
+
+def replacement_instruction(node: NodeSeen | None, image: Image, plan: NodePlan) -> str:
+    """Return what to do to replace a node, as `instruction` does for an upgrade."""
+    if plan.host is None:
+        return "stop the node, move everything out of its data folder, and start it"
+    zone = f", in zone {plan.to_zone}" if plan.to_zone else ""
+    product = None if node is None else product_at(node.home)
+    what = (
+        f"the same release of {product.package}" if product else f"the node's package or archive of {image.reference}"
+    )
+    return (
+        f"install {what} on {plan.host.name}{zone}, with the name, settings, certificates, keystore and "
+        "plugins of the node, and an empty data folder. Then stop and disable the engine here, and start it there"
+    )
+
+
+def new_source(node: NodeSeen, image: Image) -> str:
+    """Return which package source the host needs, or nothing if its present one can have the release."""
+    if not is_packaged(node) or (node.engine, node.version.major) == (image.engine, image.version.major):
+        return ""
+    package = vendor_package(node, image.version) if node.engine is image.engine else image.engine
+    return f"the vendor's package source for {package} {image.version.major}.x"
+
+
+def _unusual(node: NodeSeen) -> bool:
+    """Whether the node has plugins that only a person can get."""
+    return any(not _PLUGIN.fullmatch(one.name) and not _is_bundled(node, one.name) for one in node.plugins)
+
+
+def _is_bundled(node: NodeSeen, plugin: str) -> bool:
+    return node.engine is EngineKind.OPENSEARCH and _BUNDLED.fullmatch(plugin) is not None
+
+
+def _steps(node: NodeSeen, image: Image) -> Iterator[str]:
+    """Yield the commands. The names in them are of a known form, because the whole line is quoted already."""
+    engine, version = str(image.engine), str(image.version)
+    old = [one.name for one in node.plugins if not _is_bundled(node, one.name)]
+    files = {name: f"/var/cache/{name}-{version}.zip" for name in old if not is_built_in(name, image)}
+    tool = f"/usr/share/{engine}/bin/{engine}-plugin"
+    package = vendor_package(node, image.version)
+    download, install = _deb(package, version) if node.installed_as == "deb" else _rpm(package, version)
+    yield from download
+    for name, file in files.items():
+        yield command("curl --fail --location --output {} {}", file, _FILES[image.engine].format(name, version))
+    yield command("systemctl stop {}", engine)
+    # Packages start the engine themselves, but it must wait for its plugins.
+    unmask = command("systemctl unmask --runtime {}", engine)
+    yield f'trap "{unmask}" EXIT'
+    yield command("systemctl mask --runtime {}", engine)
+    for name in old:
+        yield command("{} remove {} || true", tool, name)
+    # Without the variable, OpenSearch's package may write its demo certificates into the configuration.
+    yield f"DISABLE_INSTALL_DEMO_CONFIG=true {install}"
+    if image.engine is EngineKind.OPENSEARCH and new_source(node, image):
+        yield from _fit_jvm_options(node, version)
+    for file in files.values():
+        yield command("{} install --batch {}", tool, f"file://{file}")
+    yield unmask
+    if node.installed_as == "deb":  # dpkg has removed the hold
+        yield command('test -z "$held" || apt-mark hold {}', package)
+    yield command("systemctl restart {}", engine)
+
+
+def _deb(name: str, version: str) -> tuple[tuple[str, ...], str]:
+    """Return how to download the package, and how to install it. Edited files stay."""
+    package = f"{name}={version}"
+    download = (
+        command("held=$(apt-mark showhold {})", name),
+        "apt-get update || true",  # another source may be broken
+        command("apt-get install --yes --allow-change-held-packages --download-only {}", package),
+    )
+    install = (
+        "DEBIAN_FRONTEND=noninteractive apt-get install --yes --allow-change-held-packages "
+        "--option Dpkg::Options::=--force-confold {}"
+    )
+    return download, command(install, package)
+
+
+def _rpm(name: str, version: str) -> tuple[tuple[str, ...], str]:
+    """Return how to download the package, and how to install it. dnf asks before it trusts a new key."""
+    # Elastic's manual leaves its source disabled.
+    source = '--setopt="*elastic*.enabled=1" ' if name.startswith(EngineKind.ELASTICSEARCH) else ""
+    package = f"{name}-{version}"
+    download = command("dnf install --refresh --downloadonly " + source + "{}", package)
+    return (download,), command("dnf install --assumeyes " + source + "{}", package)
+
+
+def _fit_jvm_options(node: NodeSeen, version: str) -> Iterator[str]:
+    """Yield how OpenSearch starts with the file of an older major version, which the package has kept.
+
+    All lines stay, but those about _DIFFERENT come from the package's own file.
+    """
+    now = "/etc/opensearch/jvm.options"
+    old, new = f"{now}.before-{version}", f"{now}.{'dpkg-dist' if node.installed_as == 'deb' else 'rpmnew'}"
+    yield command("test -e {} || cp -p {} {}", old, now, old)
+    fit = f'grep "$lines" {new} | sed -i -e "\\$r /dev/stdin" -e "/$lines/d" {now}'
+    yield f'lines="{_DIFFERENT}"; test ! -e {new} || {fit}'

@@ -1,0 +1,89 @@
+"""The requests that remedies offer. Each can be sent as it stands, and one that destroys something says what.
+
+In a remedy, "or" separates the ways out. A way that destroys something comes last.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
+from urllib.parse import quote
+
+from shardlift.model import ClusterSettings, IndexSeen
+from shardlift.text.printed import request
+from shardlift.text.readable import counted
+
+_LAYERS = ("persistent", "transient")
+_PATH_MAX = 2000  # the engines read 4 kB of a request's first line
+
+
+def change_settings(settings: ClusterSettings, values: Mapping[str, str | int]) -> str:
+    """Return the request after which these values are in force. A transient value would hide a persistent one."""
+    layers: dict[str, dict[str, str | int]] = {}
+    for key, value in values.items():
+        layers.setdefault("transient" if key in settings.transient else "persistent", {})[key] = value
+    return request("PUT _cluster/settings", body=layers)
+
+
+def lift_settings(settings: ClusterSettings, neutral: Mapping[str, str | int]) -> str:
+    """Return the request after which these settings restrict nothing.
+
+    It removes each from both layers, because the transient value may hide a persistent one. No request removes a value
+    of the configuration files, so that is overridden by its `neutral` value.
+    """
+    return request("PUT _cluster/settings", body=lifted(settings, neutral))
+
+
+def lifted(settings: ClusterSettings, neutral: Mapping[str, str | int]) -> dict[str, dict[str, str | int | None]]:
+    """Return the body of `lift_settings`."""
+    layers: dict[str, dict[str, str | int | None]] = {}
+    for key, value in neutral.items():
+        found = [name for name in _LAYERS if key in settings.layer(name)]
+        for name in found or ["persistent"]:
+            layers.setdefault(name, {})[key] = None if found else value
+    return layers
+
+
+def each_change(names: Sequence[str], values: Mapping[str, str | int | None]) -> Iterator[str]:
+    """Yield the fewest requests that change all these indices. None removes a setting."""
+    part: list[str] = []
+    length = 0
+    for name in names:
+        more = len(quote(name, safe="", errors="surrogatepass")) + 1
+        if part and length + more > _PATH_MAX:
+            yield _change(part, values)
+            part, length = [], 0
+        part.append(name)
+        length += more
+    yield _change(part, values)
+
+
+def _change(names: Sequence[str], values: Mapping[str, str | int | None]) -> str:
+    return request("PUT " + ",".join(["{}"] * len(names)) + "/_settings", *names, body=dict(values))
+
+
+def change_indices(names: Sequence[str], values: Mapping[str, str | int | None]) -> str:
+    """Return one request for all these indices, or for as many as fit into one."""
+    first, *others = islice(each_change(names, values), 2)
+    return f"{first} (the next check has the request for the other indices)" if others else first
+
+
+def keep_replicas(index: IndexSeen, replicas: int) -> str:
+    """Return the request after which each shard of the index needs only so many replicas."""
+    if not index.expands:
+        return change_indices([index.name], {"index.number_of_replicas": replicas})
+    most = index.settings["index.auto_expand_replicas"].partition("-")[2]
+    return change_indices([index.name], {"index.auto_expand_replicas": f"{replicas}-{most}"})
+
+
+def drop_replicas(index: IndexSeen, replicas: int) -> str:
+    """Return `keep_replicas` for an index that has more started replicas than that, and what it costs."""
+    lost = f"all but {counted(replicas, 'replica')} of each shard" if replicas else "all replicas"
+    when = " while they have no node" if index.expands else ""
+    risk = "" if replicas else ": one broken disk then loses data"
+    return f"{keep_replicas(index, replicas)}, which deletes {lost}{when}{risk}"
+
+
+def delete_index(name: str) -> str:
+    """Return the request that deletes an index, and what it costs."""
+    return f"{request('DELETE {}', name)}, which deletes all its documents"

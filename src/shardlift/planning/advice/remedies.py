@@ -1,0 +1,143 @@
+"""What to do about a copy that cannot move, for each decider that objects: a request to copy, if there is one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from shardlift.model import ALLOCATION_ENABLE, AWARE_OF, IndexSeen, Strategy, TaskKind
+from shardlift.planning.advice.changes import change_indices, change_settings, delete_index, lift_settings
+from shardlift.planning.allocation.filters import Filter, filters_of
+from shardlift.planning.allocation.limits import whole
+from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.text.printed import request
+
+_NO_ROOM = frozenset({"data_role", "data_tier", "disk_threshold", "no_node"})
+_INDEX_LIMIT = "index.routing.allocation.total_shards_per_node"
+_CLUSTER_LIMIT = "cluster.routing.allocation.total_shards_per_node"
+_FOR_NOW = "; note the present values, and set them again after the task"
+
+
+def remedy(rule_input: RuleInput, name: str, decider: str) -> str:
+    """Return what satisfies this decider for copies of the index."""
+    index = next((one for one in rule_input.seen.indices if one.name == name), None)
+    if index is not None and index.searchable_snapshot and decider in _NO_ROOM:
+        return _mounted(rule_input, name)
+    made = _REMEDIES.get(decider)
+    return made(rule_input, name, index) if made else "add a data node that may hold the copy, then try again"
+
+
+def _mounted(rule_input: RuleInput, name: str) -> str:
+    """The engine ties a mounted index to its tier, and reads it from the repository again if its node stops."""
+    add = f"add a node of the same roles with room for {name}, which is mounted from a snapshot"
+    if rule_input.kind is not TaskKind.REBOOTING:
+        return add
+    return (
+        f"{add}; or restart the other nodes with --node, and this one yourself: no data is lost, but the cluster is "
+        "red and searches in the index fail until the node is back"
+    )
+
+
+def _or_in_place(rule_input: RuleInput) -> str:
+    """Where only last copies move, `in_place` is no way out: it refuses them."""
+    return "" if rule_input.moves_last_copies else rule_input.or_strategy(Strategy.IN_PLACE)
+
+
+def _filter(rule_input: RuleInput, name: str, index: IndexSeen | None) -> str:
+    """Remove the filters that close a data node. Others do no harm, and the task's own exclusions must stay."""
+    settings, own = rule_input.seen.settings, rule_input.own_tokens
+    of_index = _closing(rule_input, filters_of(index.settings if index else {}, "index"))
+    of_cluster = _closing(
+        rule_input, filters_of({**settings.defaults, **settings.persistent, **settings.transient}, "cluster")
+    )
+    ours = {key: ",".join(word for word in found if word in own) for key, found in of_cluster.items()}
+    kept, gone = {key: left for key, left in ours.items() if left}, [key for key, left in ours.items() if not left]
+    requests = [
+        *([change_indices([name], dict.fromkeys(of_index))] if of_index else []),
+        *([lift_settings(settings, dict.fromkeys(gone, ""))] if gone else []),
+        *([change_settings(settings, kept)] if kept else []),
+    ]
+    more = "let the allocation filters match more nodes"
+    return f"{more}, or {' and '.join(requests)}{_FOR_NOW}" if requests else more
+
+
+def _closing(rule_input: RuleInput, filters: tuple[Filter, ...]) -> dict[str, tuple[str, ...]]:
+    """Return the settings of these filters that keep copies off a data node, each with its words."""
+    nodes = [node for node in rule_input.seen.nodes if node.holds_data]
+    found = {}
+    for one in filters:
+        for key, words in one.terms:
+            foreign = tuple(word for word in words if word not in rule_input.own_tokens)
+            # One term of `include` is enough for a node, so these terms only go together.
+            asked = one if one.kind == "include" else Filter(one.scope, one.kind, ((key, foreign),))
+            if foreign and any(asked.objection(node) for node in nodes):
+                found[f"{one.scope}.routing.allocation.{one.kind}.{key}"] = words
+    return found
+
+
+def _shards_limit(rule_input: RuleInput, name: str, index: IndexSeen | None) -> str:
+    """A higher limit may not be enough: the engine does not rearrange other copies to make room."""
+    settings = rule_input.seen.settings
+    requests = []
+    if index is not None and whole(index.settings.get(_INDEX_LIMIT)):
+        requests.append(change_indices([name], {_INDEX_LIMIT: None}))
+    if 0 < whole(settings.effective(_CLUSTER_LIMIT)) < len(rule_input.seen.shards):
+        requests.append(lift_settings(settings, {_CLUSTER_LIMIT: -1}))
+    return f"add a data node, or {' and '.join(requests)}{_FOR_NOW}" if requests else "add a data node"
+
+
+def _enable(rule_input: RuleInput, name: str, index: IndexSeen | None) -> str:
+    key = "index.routing.allocation.enable"
+    if index is not None and index.settings.get(key, "all").lower() != "all":
+        return change_indices([name], {key: None})
+    return lift_settings(rule_input.seen.settings, {ALLOCATION_ENABLE: "all"})
+
+
+def _data_tier(_rule_input: RuleInput, name: str, index: IndexSeen | None) -> str:
+    tiers = tuple(f"index.routing.allocation.{kind}._tier" for kind in ("require", "include", "exclude"))
+    keys = [key for key, value in sorted(index.settings.items() if index else ()) if key.startswith(tiers) and value]
+    add = "add a node to that tier"
+    return f"{add}, or {change_indices([name], dict.fromkeys(keys))}{_FOR_NOW}" if keys else add
+
+
+# Fewer replicas are no remedy for the next three: a last copy still could not move, and another one would be lost.
+
+
+def _awareness(rule_input: RuleInput, _name: str, _index: IndexSeen | None) -> str:
+    return f"add a data node with the same {rule_input.seen.settings.effective(AWARE_OF)} as the node of the copy"
+
+
+def _same_shard(_rule_input: RuleInput, _name: str, _index: IndexSeen | None) -> str:
+    return "add a data node"
+
+
+def _node_version(rule_input: RuleInput, _name: str, _index: IndexSeen | None) -> str:
+    return f"add a data node with the same version as the node of the copy{_or_in_place(rule_input)}"
+
+
+def _disk(rule_input: RuleInput, _name: str, _index: IndexSeen | None) -> str:
+    return (
+        "free disk space on the other nodes or add a data node, until GET _cat/allocation?v shows room for the copy"
+        + _or_in_place(rule_input)
+    )
+
+
+def _closed(rule_input: RuleInput, name: str, _index: IndexSeen | None) -> str:
+    return f"{request('POST {}/_open', name)} and wait for green{_or_in_place(rule_input)}, or {delete_index(name)}"
+
+
+def _no_primary(_rule_input: RuleInput, name: str, _index: IndexSeen | None) -> str:
+    return f"bring back the node with the primary of {name}, or restore the index from a snapshot"
+
+
+_REMEDIES: dict[str, Callable[[RuleInput, str, IndexSeen | None], str]] = {
+    "enable": _enable,
+    "closed_index": _closed,
+    "filter": _filter,
+    "shards_limit": _shards_limit,
+    "data_tier": _data_tier,
+    "awareness": _awareness,
+    "disk_threshold": _disk,
+    "node_version": _node_version,
+    "replica_after_primary_active": _no_primary,
+    "same_shard": _same_shard,
+}

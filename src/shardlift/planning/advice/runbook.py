@@ -1,0 +1,168 @@
+"""The runbook: an upgrade as requests and commands that a person can run, in the order of Shardlift's work. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from shardlift.model import ALLOCATION_ENABLE, EXCLUDE_ID, EXCLUDE_NAME, REBALANCE, RECOVERIES, NodePlan, Plan
+from shardlift.planning.advice.by_hand import instruction, new_source, upgrade_commands
+from shardlift.planning.advice.changes import each_change
+from shardlift.planning.rules.rule_input import RuleInput, put_settings
+from shardlift.text.printed import named, request
+
+_RETURNING, _REBUILT = 64, 8
+_INDEX_EXCLUDE = "index.routing.allocation.exclude._id"
+_GREEN = "GET _cluster/health is green, or yellow only because new replicas wait for the next upgraded node"
+
+
+@dataclass(frozen=True, slots=True)
+class Action:
+    """One request or command.
+
+    `node`: the node whose turn it is; empty before the first and after the last one.
+    `where`: `cluster` for a request to its REST API, `you` for what only a person can do, else the host or the load
+    balancer.
+    `until`: what must be true before the next action, or empty.
+    """
+
+    node: str
+    where: str
+    command: str
+    until: str = ""
+
+    @property
+    def can_be_pasted(self) -> bool:
+        """Whether `command` is a request or a line for a shell. Otherwise it says in words what to do.
+
+        `upgrade_commands` makes the only lines for a shell.
+        """
+        return self.where == "cluster" or self.command.startswith("sudo ")
+
+
+def recoveries_at_once(plan: Plan) -> int | None:
+    """Return how many copies may recover on a node at once; None for the engine's default of two.
+
+    A copy that returns with its node only replays a few operations. With two at a time, the next node would wait for
+    many rounds, and each round for two cluster state updates. If a node was away when the plan was made, it may have
+    lost its disk. Then whole copies share the network, so fewer recover at once.
+    """
+    if not plan.strategy.keeps_data and not any(node.takes_over for node in plan.nodes):
+        return None
+    return _REBUILT if any(node.repair for node in plan.nodes) else _RETURNING
+
+
+def runbook(rule_input: RuleInput, plan: Plan) -> tuple[Action, ...]:
+    """Return the actions of a plan without spare nodes and changes of zones."""
+    return tuple(_actions(rule_input, plan))
+
+
+def _actions(rule_input: RuleInput, plan: Plan) -> Iterator[Action]:
+    members = (rule_input.seen.members.get(node.name) for node in plan.nodes)
+    for source in sorted({new_source(member, rule_input.image) for member in members if member is not None} - {""}):
+        yield Action("", "you", f"add {source} to each host that lacks it")
+    held: dict[str, str | int] = {REBALANCE: "none"}
+    if (at_once := recoveries_at_once(plan)) is not None:
+        held[RECOVERIES] = at_once
+    for key, value in held.items():
+        yield _put(rule_input, "", key, value)
+    paused = False
+    for node in plan.nodes:
+        yield from _upgrade(rule_input, plan, node, paused=paused)
+        paused = not node.canary
+    if paused:
+        yield from _upgrade_modes(rule_input, "", on=False)
+    for key in reversed(held):
+        yield _restore(rule_input, "", key)
+
+
+def _upgrade_modes(rule_input: RuleInput, name: str, *, on: bool) -> Iterator[Action]:
+    for feature in sorted(rule_input.seen.jobs, reverse=not on):
+        yield Action(name, "cluster", request("POST _{}/set_upgrade_mode?enabled={}", feature, str(on).lower()))
+
+
+def _upgrade(rule_input: RuleInput, plan: Plan, node: NodePlan, *, paused: bool) -> Iterator[Action]:
+    """`paused`: the jobs of machine learning and transforms pause already."""
+    name, image, seen = node.name, rule_input.image, rule_input.seen
+    member = seen.members.get(name)
+    excluded, empty = "", f"GET _cat/shards lists no copy on {named(name)}"
+    if node.canary:  # as in execution/shards/evacuation.py: by name, and only so
+        excluded = EXCLUDE_NAME
+        yield _put(rule_input, name, EXCLUDE_NAME, name, until=empty)
+    elif node.drained and member is not None:
+        excluded = EXCLUDE_ID
+        yield _put(rule_input, name, EXCLUDE_ID, member.id, until=empty)
+    elif node.moves_last_copies and member is not None:
+        yield from _move_last_copies(rule_input, name, member.id)
+    if seen.elected == name:
+        yield Action(
+            name,
+            "cluster",
+            # The engine splits names at commas.
+            request("POST _cluster/voting_config_exclusions?node_ids={}", member.id)
+            if member is not None and "," in name
+            else request("POST _cluster/voting_config_exclusions?node_names={}", name),
+            "GET _cat/master shows another node",
+        )
+        yield Action(name, "cluster", "DELETE _cluster/voting_config_exclusions?wait_for_removal=false")
+    if rule_input.cluster.traffic_hook is not None:
+        yield Action(name, "load balancer", f"remove {named(name)}", "its last requests have ended")
+    if not paused:
+        yield from _upgrade_modes(rule_input, name, on=True)
+    if plan.strategy.keeps_data:
+        yield _put(rule_input, name, ALLOCATION_ENABLE, "primaries")
+        yield Action(name, "cluster", "POST _flush")
+    host = upgrade_commands(member, image) or instruction(member, image)
+    yield Action(name, name, host, f"GET _cat/nodes?h=name,version shows {named(name)} with {image.version}")
+    yield from _rejoin(rule_input, plan, node, excluded)
+
+
+def _rejoin(rule_input: RuleInput, plan: Plan, node: NodePlan, excluded: str) -> Iterator[Action]:
+    name = node.name
+    if plan.strategy.keeps_data:
+        yield _restore(rule_input, name, ALLOCATION_ENABLE, until="" if node.canary else _GREEN)
+    if node.moves_last_copies and not node.drained:
+        for before, names in _single(rule_input).items():
+            yield from (Action(name, "cluster", one) for one in each_change(names, {_INDEX_EXCLUDE: before}))
+    if node.canary:
+        yield from _upgrade_modes(rule_input, name, on=False)
+        yield Action(
+            name, "you", f"check that {named(name)} works; it has no shard copies yet", "an operator approves it"
+        )
+    if excluded:
+        yield _restore(rule_input, name, excluded, until=_GREEN)
+    if rule_input.cluster.traffic_hook is not None:
+        yield Action(name, "load balancer", f"add {named(name)}")
+
+
+def _move_last_copies(rule_input: RuleInput, name: str, node_id: str) -> Iterator[Action]:
+    """A filter and no list of moves: nobody knows yet where the copies will be when the turn of this node comes."""
+    for before, names in _single(rule_input).items():
+        until = f"GET _cat/shards lists no copy of these indices on {named(name)}"
+        for one in each_change(names, {_INDEX_EXCLUDE: f"{before},{node_id}" if before else node_id}):
+            yield Action(name, "cluster", one, until)
+
+
+def _single(rule_input: RuleInput) -> dict[str | None, list[str]]:
+    """Return the indices that have a shard with only one started copy, by the ids that they exclude already."""
+    groups = rule_input.seen.groups
+    names = {index for (index, _), copies in groups.items() if sum(copy.serving for copy in copies) == 1}
+    found: dict[str | None, list[str]] = {}
+    for index in rule_input.seen.indices:
+        if index.name in names:
+            found.setdefault(index.settings.get(_INDEX_EXCLUDE), []).append(index.name)
+    return found
+
+
+def _put(rule_input: RuleInput, node: str, key: str, value: str | int, *, until: str = "") -> Action:
+    return Action(node, "cluster", put_settings(_layer(rule_input, key), key, value), until)
+
+
+def _restore(rule_input: RuleInput, node: str, key: str, *, until: str = "") -> Action:
+    layer = _layer(rule_input, key)
+    return Action(node, "cluster", put_settings(layer, key, rule_input.seen.settings.layer(layer).get(key)), until)
+
+
+def _layer(rule_input: RuleInput, key: str) -> str:
+    """A transient value would hide a persistent one."""
+    return "transient" if key in rule_input.seen.settings.transient else "persistent"

@@ -1,0 +1,1 @@
+"""How long a task takes, and how much it moves. Pure."""

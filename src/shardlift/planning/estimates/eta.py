@@ -1,0 +1,351 @@
+"""The ETA of a task, estimated from what the same task has needed so far. Pure.
+
+- Each of the 13 sub-steps has its own mean, over all nodes that have finished it.
+- Evacuations use the bytes per second so far. Each copy counts as some extra bytes. The dry run says how much later
+  nodes move. If only the number of copies is known, the copies per second count.
+- A spare node boots once. At its end it is evacuated, or stopped if a node takes over its data folder.
+- After the last node, the engine moves copies at the recovery limit from before the task, a few at a time. The task
+  waits for that no longer than the plan says, and not at all if that is far too short.
+- Waits for retention leases (sub-step 4) count separately. Later nodes wait only if clients still write that fast.
+- Nobody knows how long people take (a pause, an approval, gates), so that does not count. The time until the
+  maintenance window opens does.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from itertools import chain
+from operator import attrgetter, countOf
+from statistics import fmean
+
+from shardlift.model.plan import NodePlan
+from shardlift.model.sub_step import AT_ONCE, SubStep
+from shardlift.model.task import StepRow, StepStatus, Task
+from shardlift.model.wait import WaitKind
+from shardlift.planning.estimates.final_balancing import worth_waiting
+
+_DRAIN, _HOLD, _SHUTDOWN = SubStep.DATA_MIGRATION, SubStep.ALLOCATION_HOLD, SubStep.NODE_SHUTDOWN
+_REPLACED, _BOOT = SubStep.NODE_REPLACEMENT, SubStep.NODE_START
+_REJOIN, _LAST = SubStep.CLUSTER_REJOIN, SubStep.TASK_STATUS_UPDATE
+# Work besides the 13 sub-steps: the final balancing, the boot, evacuation and stop of a spare node, and the wait for
+# retention leases.
+_BALANCING, _SPARE_BOOT, _SPARE_DRAIN, _LEASES, _SPARE_STOP = 13, 14, 15, 16, 17
+# The cost of a copy besides its bytes, as bytes at the engines' default of 40 MiB/s. The time of one round of final
+# balancing. Both measured on three real nodes with 71 small copies each.
+_COPY_BYTES, _ROUND_S = 2_500_000, 0.57
+# With few measurements, the deviation counts one more that was off by half.
+_PRIOR_DEVIATION = 0.5
+# For independent nodes, 1.28 standard deviations would cover four of five cases. But later nodes hold more copies than
+# earlier ones. This factor holds in simulated upgrades.
+_FOUR_OF_FIVE = 1.64
+_SUB_STEPS = len(SubStep)
+_STATUS, _PROGRESS = attrgetter("status"), attrgetter("progress")
+
+
+@dataclass(frozen=True, slots=True)
+class Eta:
+    """The estimated seconds until the end, and the range that should be right in four of five cases.
+
+    `batches_s`: the work that is left in each batch of the plan.
+    """
+
+    left_s: float
+    low_s: float
+    high_s: float
+    batches_s: tuple[float, ...] = field(default=(), compare=False)
+
+
+@dataclass(frozen=True, slots=True)
+class _Took:
+    """The time of one sub-step on a node: mean and standard deviation in seconds, over `count` measurements."""
+
+    mean_s: float
+    deviation_s: float
+    count: int
+
+
+@dataclass(frozen=True, slots=True)
+class _Part:
+    """One piece of the remaining work."""
+
+    order: int
+    left_s: float
+    deviation_s: float
+    overdue_s: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class _Left:
+    """The sum of some parts, and the order of each."""
+
+    left_s: float
+    variance: float
+    overdue_s: float
+    orders: tuple[int, ...]
+
+    @classmethod
+    def of(cls, parts: Sequence[_Part]) -> _Left:
+        return cls(
+            sum(part.left_s for part in parts),
+            sum(part.deviation_s**2 for part in parts),
+            sum(part.overdue_s for part in parts),
+            tuple(part.order for part in parts),
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class _Paces:
+    """Seconds of an evacuation for each byte of work, and for each copy. None: not measured yet."""
+
+    work_s: float | None
+    copy_s: float | None
+
+
+def eta(task: Task, now: datetime) -> Eta | None:
+    """Return the ETA at `now`. None until some node has finished each remaining sub-step.
+
+    Zero for a task that has ended. Batches follow each other. Of what the nodes of a batch do at once, the longest
+    counts.
+    """
+    if task.ended_at is not None:
+        return Eta(0.0, 0.0, 0.0)
+    if not task.steps:
+        return None
+    took, drains = _measured(task), _drains(task)
+    paces = _Paces(_seconds_per(_work_moved, drains), _seconds_per(_copies_moved, drains))
+    balancing, batches = _final_balancing(task, took.get(_DRAIN), paces, now), _left_of_batches(task, took, paces, now)
+    if balancing is None or batches is None:
+        return None
+    known = [_Left.of([balancing]), *batches]
+    left_s = sum(some.left_s for some in known)
+    variance = sum(some.variance for some in known)
+    # An error of the mean repeats on every remaining node.
+    for order, count in Counter(chain.from_iterable(some.orders for some in known)).items():
+        if order in took:
+            variance += (count * took[order].deviation_s) ** 2 / took[order].count
+    off_s = _FOUR_OF_FIVE * math.sqrt(variance)
+    overdue_s = sum(some.overdue_s for some in known)
+    held_s = max((task.hold_until - now).total_seconds(), 0.0) if task.hold_until else 0.0
+    # A sub-step that is overdue may take as long again.
+    low_s, high_s = max(left_s - off_s, 0.0), left_s + off_s + overdue_s
+    return Eta(held_s + left_s, held_s + low_s, held_s + high_s, tuple(some.left_s for some in batches))
+
+
+def _left_of_batches(task: Task, took: Mapping[int, _Took], paces: _Paces, now: datetime) -> list[_Left] | None:
+    """Return the remaining work of each batch. None if any of it is unknown.
+
+    Of a thousand batches, nearly all are done or look like another one. Those that look alike are computed once.
+    """
+    batches, completed = [], set(task.completed)
+    alike: dict[object, _Left] = {}
+    for number, batch in enumerate(task.plan.batches):
+        nodes = [(plan, task.steps_of(plan.name)) for plan in batch if plan.name not in completed]
+        key = tuple(_shape(plan, rows) or number for plan, rows in nodes)
+        left = alike.get(key) or _left_of_batch(nodes, took, paces, now)
+        if left is None:
+            return None
+        alike[key] = left
+        batches.append(left)
+    return batches
+
+
+def _shape(plan: NodePlan, rows: Sequence[StepRow]) -> object:
+    """Return all that `_parts` reads of a node that has not begun. None for any other node."""
+    if any(map(_PROGRESS, rows)) or countOf(map(_STATUS, rows), StepStatus.WAITING) != _SUB_STEPS:
+        return None
+    return plan.raises_spare, plan.takes_over, plan.empties_spare, plan.stands_in, plan.leaving
+
+
+def _left_of_batch(
+    nodes: Iterable[tuple[NodePlan, Sequence[StepRow]]], took: Mapping[int, _Took], paces: _Paces, now: datetime
+) -> _Left | None:
+    parts: list[_Part] = []
+    at_once: dict[int, list[_Part]] = defaultdict(list)
+    for plan, rows in nodes:
+        for row in rows:
+            if row.status is StepStatus.SUCCESS or row.work_done:
+                continue
+            for part in _parts(_without_people(row), plan, took, paces, now):
+                if part is None:
+                    return None
+                (at_once[row.order] if row.order in AT_ONCE else parts).append(part)
+    return _Left.of([*parts, *(max(some, key=lambda part: part.left_s) for some in at_once.values())])
+
+
+def _without_people(row: StepRow) -> StepRow:
+    """Return the row as if it had begun with the approval for which it has waited."""
+    if row.order != _REJOIN:
+        return row
+    if row.waits is not None and row.waits.kind is WaitKind.APPROVAL:
+        return replace(row, status=StepStatus.WAITING)
+    return row if row.approved_at is None else replace(row, begin=row.approved_at)
+
+
+def _parts(
+    row: StepRow, plan: NodePlan, took: Mapping[int, _Took], paces: _Paces, now: datetime
+) -> Iterator[_Part | None]:
+    """Yield the rest of one sub-step, and the work on the spare node within it. None: unknown."""
+    if row.order == _DRAIN and plan.raises_spare and not row.progress.keys() & {"bytes_left", "shards_left"}:
+        yield _share(_SPARE_BOOT, row, took.get(_SPARE_BOOT) or took.get(_BOOT), now)
+        row = replace(row, status=StepStatus.WAITING)  # the drain itself has not begun
+    if row.order == _REPLACED and plan.takes_over:
+        yield _share(_SPARE_STOP, row, took.get(_SHUTDOWN), now)
+        row = replace(row, status=StepStatus.WAITING)
+    if row.order == _LAST and plan.empties_spare and not plan.stands_in:
+        yield _share(_SPARE_DRAIN, row, took.get(_DRAIN), now)
+        row = replace(row, status=StepStatus.WAITING)
+    if row.order == _HOLD and row.status is not StepStatus.RUNNING:
+        yield _share(_LEASES, row, took.get(_LEASES), now)
+    elif row.order == _HOLD and isinstance(wait_s := row.progress.get("lease_wait_s"), int | float):
+        yield _share(_LEASES, row, _Took(wait_s, 0.0, 1), now)
+        row = replace(row, status=StepStatus.WAITING)  # the hold itself has not begun
+    if row.order == _DRAIN:
+        yield _drain_left(row, _drain_takes(plan, took.get(_DRAIN), paces), paces, now)
+    else:
+        yield _share(row.order, row, took.get(row.order), now)
+
+
+def _drain_left(row: StepRow, took: _Took | None, paces: _Paces, now: datetime) -> _Part | None:
+    """Return the rest of an evacuation."""
+    if row.status is StepStatus.RUNNING and row.begin is not None:
+        size_bytes, copies = row.progress.get("bytes_left"), row.progress.get("shards_left")
+        left_s = None
+        if isinstance(size_bytes, int) and paces.work_s is not None:
+            left_s = _work(size_bytes, copies) * paces.work_s
+        elif isinstance(copies, int) and paces.copy_s is not None:
+            left_s = max(copies, 0) * paces.copy_s
+        if left_s is not None:
+            return _Part(row.order, left_s, took.deviation_s if took else _PRIOR_DEVIATION * left_s)
+    return _share(row.order, row, took, now)
+
+
+def _drain_takes(plan: NodePlan, took: _Took | None, paces: _Paces) -> _Took | None:
+    """Return the time for the copies of this node, or the mean of all nodes if their size is unknown."""
+    if took is None or plan.leaving is None or paces.work_s is None:
+        return took
+    mean_s = _work(plan.leaving.size_bytes, plan.leaving.copies) * paces.work_s
+    return replace(took, mean_s=mean_s, deviation_s=took.deviation_s * mean_s / took.mean_s if took.mean_s else 0.0)
+
+
+def _work(size_bytes: int, copies: object) -> int:
+    return max(size_bytes, 0) + (max(copies, 0) * _COPY_BYTES if isinstance(copies, int) else 0)
+
+
+def _share(order: int, row: StepRow, took: _Took | None, now: datetime) -> _Part | None:
+    """Return the rest of work that began with the row. None: nobody knows how long it takes."""
+    if took is None:
+        return None
+    running = row.status is StepStatus.RUNNING and row.begin is not None
+    spent_s = max((now - row.begin).total_seconds(), 0.0) if running and row.begin else 0.0
+    return _Part(order, max(took.mean_s - spent_s, 0.0), took.deviation_s, max(spent_s - took.mean_s, 0.0))
+
+
+def _final_balancing(task: Task, drain: _Took | None, paces: _Paces, now: datetime) -> _Part | None:
+    """Return the time for the final balancing: as the plan estimates it, or else as long as one evacuation."""
+    if not task.plan.balances_at_end:
+        return _Part(_BALANCING, 0.0, 0.0)
+    if drain is None:
+        return None
+    mean_s, deviation_s = _balancing_takes(task, drain, paces)
+    most_s = task.plan.balancing_max_s
+    if most_s is not None and mean_s > most_s:
+        mean_s, deviation_s = most_s if worth_waiting(mean_s, most_s) else 0.0, 0.0
+    last = None
+    if all(row.status is StepStatus.SUCCESS or row.work_done for row in task.steps):
+        last = max((at for row in task.steps if (at := row.done_at)), default=None)
+    spent_s = max((now - last).total_seconds(), 0.0) if last else 0.0
+    return _Part(_BALANCING, max(mean_s - spent_s, 0.0), deviation_s, max(spent_s - mean_s, 0.0))
+
+
+def _balancing_takes(task: Task, drain: _Took, paces: _Paces) -> tuple[float, float]:
+    """Return mean and deviation in seconds, at the speed of evacuations or the recovery limit, if that is lower."""
+    if paces.work_s is None:
+        return drain.mean_s, drain.deviation_s
+    limits = (row.evidence.get("recovery_limit_before_bytes_per_s") for row in _drains(task))
+    byte_s = max([paces.work_s, *(1 / limit for limit in limits if isinstance(limit, int) and limit > 0)])
+    balancing = task.plan.balancing
+    if balancing is None:
+        return drain.mean_s * byte_s / paces.work_s, drain.deviation_s * byte_s / paces.work_s
+    mean_s = balancing.size_bytes * byte_s + balancing.rounds * _ROUND_S
+    return mean_s, _PRIOR_DEVIATION * mean_s
+
+
+def _measured(task: Task) -> Mapping[int, _Took]:
+    """Return the times by order.
+
+    Some rows count only if there are no others: those tried more than once, the return of a canary, and a last sub-step
+    that evacuated a spare node. After a retry, a row that may have waited for it does not count at all.
+    """
+    odd_ones = {(node.name, _REJOIN) for node in task.plan.nodes if node.canary}
+    odd_ones |= {(node.name, _LAST) for node in task.plan.nodes if node.empties_spare}
+    firsts = {node.name for node in task.plan.nodes if node.raises_spare}
+    clean: dict[int, list[float]] = defaultdict(list)
+    other: dict[int, list[float]] = defaultdict(list)
+    for row in task.succeeded:
+        if row.begin is None or row.end is None:
+            continue
+        if row.attempts > 1 and task.execute_times > 1:
+            continue
+        seen = other if row.attempts > 1 or (row.node, row.order) in odd_ones else clean
+        seen[row.order].append(_spent_s(_without_people(row)))
+        if row.order == _DRAIN and row.node in firsts:
+            seen[_SPARE_BOOT].append(_spare_boot_s(row))
+        if row.order == _HOLD:
+            seen[_LEASES].append(_lease_wait_s(row) if row.evidence.get("leases_again") is True else 0.0)
+    return {order: _took(clean.get(order) or other[order]) for order in clean.keys() | other.keys()}
+
+
+def _spent_s(row: StepRow) -> float:
+    """Return the seconds of the sub-step itself, without the boot of a spare node or the wait for leases."""
+    assert row.begin is not None, "it has ended"
+    assert row.end is not None, "it has ended"
+    spent_s = (row.end - row.begin).total_seconds()
+    if row.order in (_DRAIN, _HOLD):
+        spent_s -= _spare_boot_s(row) + _lease_wait_s(row)
+    return max(spent_s, 0.0)
+
+
+def _spare_boot_s(row: StepRow) -> float:
+    seconds = row.evidence.get("spare_boot_s")
+    return float(seconds) if row.order == _DRAIN and isinstance(seconds, int | float) else 0.0
+
+
+def _lease_wait_s(row: StepRow) -> float:
+    seconds = row.evidence.get("leases_waited_s")
+    return float(seconds) if row.order == _HOLD and isinstance(seconds, int | float) else 0.0
+
+
+def _took(seen: Sequence[float]) -> _Took:
+    mean_s = fmean(seen)
+    off = sum((one - mean_s) ** 2 for one in seen) + (_PRIOR_DEVIATION * mean_s) ** 2
+    return _Took(mean_s, math.sqrt(off / len(seen)), len(seen))
+
+
+def _drains(task: Task) -> list[StepRow]:
+    """Return the finished evacuations."""
+    return [row for row in task.succeeded if row.order == _DRAIN]
+
+
+def _seconds_per(moved: Callable[[StepRow], int], drains: Iterable[StepRow]) -> float | None:
+    """Return the seconds per unit that `moved` counts, over finished evacuations. None: they have moved nothing."""
+    amount, spent_s = 0, 0.0
+    for row in drains:
+        if (some := moved(row)) > 0:
+            amount += some
+            spent_s += _spent_s(row)
+    return spent_s / amount if amount else None
+
+
+def _copies_moved(row: StepRow) -> int:
+    moved = row.evidence.get("copies_moved")
+    return moved if isinstance(moved, int) else 0
+
+
+def _work_moved(row: StepRow) -> int:
+    """Return 0 if the row has no bytes."""
+    moved = row.evidence.get("bytes_moved")
+    return _work(moved, _copies_moved(row)) if isinstance(moved, int) and moved > 0 else 0

@@ -1,0 +1,263 @@
+"""Which indices Shardlift builds again so that a newer version can open them, and how the new ones look. Pure.
+
+Everything that a later process must know is in the cluster: the name of the new index follows from the old one, and its
+mapping says which index it replaces (`_meta.shardlift`).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from shardlift.model import (
+    WRITE_BLOCK,
+    EngineKind,
+    Finding,
+    Image,
+    IndexBody,
+    IndexSeen,
+    NodeSeen,
+    Observation,
+    Rebuild,
+    ReindexPlan,
+    Version,
+    free_at_low,
+)
+from shardlift.planning.advice.changes import delete_index
+from shardlift.planning.advice.system_indices import disposable, is_system, rebuild_by_engine
+from shardlift.planning.estimates.recovery_rate import Load
+from shardlift.planning.paths.versions import cannot_open, oldest_index
+from shardlift.planning.rules.rule_input import blocks, put_index
+from shardlift.text.printed import request
+from shardlift.text.readable import size
+
+# Documents a second. The least is not low, because clients may have to wait until they can write again.
+RATE_FIRST, RATE_LEAST, RATE_MOST = 4_000, 1_000, 1_000_000
+_FIRST_WITHOUT_TYPES = Version(7, 0, 0)  # `_reindex` of 6.8 keeps the types that 7 no longer has
+_FIRST_MODIFY = Version(7, 16, 0)  # OpenSearch has no `_data_stream/_modify`
+_NAME_MAX_BYTES = 255
+_OWN_NAME = re.compile(r"(\.?)rebuilt-\d+-(.+)")
+# The engine sets these itself, or refuses them for a new index.
+_NOT_COPIED = re.compile(
+    r"archived\..*|index\.(uuid|creation_date|provided_name|history\.uuid|version\..*|resize\..*|shrink\..*|blocks\..*"
+    r"|verified_before_close|verified_read_only|frozen|search\.throttled|soft_deletes\.enabled|translog\.retention\..*|mapper\.dynamic"
+    r"|mapping\.single_type|routing\.allocation\.initial_recovery\..*)"
+)
+# These would change the documents again while they are copied, or let a lifecycle policy act on a half-filled index.
+_LATE = frozenset({"index.default_pipeline", "index.final_pipeline", "index.lifecycle.name"})
+# Only an index that is paused and closed can stop following.
+_UNFOLLOW = ("POST {}/_ccr/pause_follow", "POST {}/_close", "POST {}/_ccr/unfollow", "POST {}/_open")
+_OTHER_BLOCKS = tuple(f"index.blocks.{kind}" for kind in ("metadata", "read_only", "read_only_allow_delete", "read"))
+
+
+def too_old(seen: Observation, image: Image) -> tuple[IndexSeen, ...]:
+    """Return the indices that the image cannot open (rule index_compatible)."""
+    return tuple(index for index in seen.indices if cannot_open(image, index) is not None)
+
+
+def useless(seen: Observation, image: Image) -> str | None:
+    """Return why a new index on the present version would be too old as well, or cannot be made. None: it helps."""
+    oldest = min(seen.nodes, key=lambda node: node.release)
+    if oldest.engine is EngineKind.ELASTICSEARCH and oldest.version < _FIRST_WITHOUT_TYPES:
+        return f"Shardlift rebuilds indices on Elasticsearch 7.0 or later, not on {oldest.version}"
+    return oldest_index(image.engine, oldest.engine, oldest.version, image.version)
+
+
+def plan_rebuilds(seen: Observation, image: Image, bodies: Mapping[str, IndexBody]) -> ReindexPlan:
+    """Plan the indices that are too old, the smallest first. `bodies`: by name; closed indices may be missing."""
+    sizes = {index.name: _size_bytes(seen, index.name) for index in seen.indices}
+    rebuilds, findings = [], []
+    oldest = min(seen.nodes, key=lambda node: node.release)
+    for index in sorted(too_old(seen, image), key=lambda one: (sizes[one.name] or 0, one.name)):
+        body = bodies.get(index.name, IndexBody(index.name))
+        size_bytes = sizes[index.name]
+        if disposable(index):
+            rebuilds.append(Rebuild(index.name, None, size_bytes, blocks_writes=False))
+            continue
+        problem = next(_problems(seen, index, body, oldest), None)
+        if problem is None:
+            new = new_name(index.name, oldest.version)
+            rebuilds.append(Rebuild(index.name, new, size_bytes, body.data_stream, _has_writers(body)))
+        else:
+            findings.append(problem)
+    return ReindexPlan(tuple(rebuilds), tuple(findings))
+
+
+def new_name(index: str, version: Version) -> str:
+    """Return the name of the index that replaces this one. An index that Shardlift has made keeps its first name.
+
+    The name has a new beginning, so that index templates for `logs-*` do not add their settings and mappings.
+    """
+    own = _OWN_NAME.fullmatch(index)
+    dot, name = (own[1], own[2]) if own else ("." if index.startswith(".") else "", index.removeprefix("."))
+    return f"{dot}rebuilt-{version.major}-{name}"
+
+
+def new_body(old: IndexBody, new: str) -> IndexBody:
+    """Return the index to create. Its aliases and `late_settings` come once it has all documents."""
+    settings = {
+        key: value for key, value in old.settings.items() if not _NOT_COPIED.fullmatch(key) and key not in _LATE
+    }
+    mark = {"rebuilds": old.name, "uuid": old.settings.get("index.uuid"), "blocked": old.blocked}
+    meta = {**old.mappings.get("_meta", {}), "shardlift": mark}
+    return IndexBody(new, settings, {**old.mappings, "_meta": meta})
+
+
+def mark_of(new: IndexBody) -> Mapping[str, Any]:
+    """Return what `new_body` has noted: `rebuilds`, `uuid`, and whether the old index was `blocked` before."""
+    found = new.mappings.get("_meta", {}).get("shardlift", {})
+    return found if isinstance(found, Mapping) else {}
+
+
+def replaces(new: IndexBody, old: IndexBody) -> bool:
+    """Return whether Shardlift has made the new index for exactly this old one."""
+    mark = mark_of(new)
+    return (mark.get("rebuilds"), mark.get("uuid")) == (old.name, old.settings.get("index.uuid"))
+
+
+def rollover_alias(index: IndexBody) -> str | None:
+    """Return the alias through which clients write to the index until its policy begins another one."""
+    wanted = {value for key, value in index.settings.items() if key.endswith(".rollover_alias")}
+    writes = (alias for alias, fields in index.aliases.items() if fields.get("is_write_index") is True)
+    return next((alias for alias in writes if alias in wanted and re.fullmatch(r".*-\d+", index.name)), None)
+
+
+def late_settings(old: IndexBody, *, blocked: bool, rolled_over_ms: int | None) -> dict[str, Any]:
+    """Return the settings that the new index gets once it has all documents. `blocked`: a person had blocked writes.
+
+    A lifecycle policy counts the age from the rollover of the old index, or from its creation if there was none. So
+    does the lifecycle of a data stream.
+    """
+    found = {key: value for key, value in old.settings.items() if key in _LATE}
+    managed = "index.lifecycle.name" in found
+    if (managed or old.data_stream is not None) and "index.creation_date" in old.settings:
+        date = "index.lifecycle.origination_date"
+        found[date] = old.settings.get(date, rolled_over_ms or old.settings["index.creation_date"])
+        # Otherwise the policy would try to roll over an index that nobody writes to.
+        if managed and rolled_over_ms is not None:
+            found["index.lifecycle.indexing_complete"] = "true"
+    return found | ({WRITE_BLOCK: "true"} if blocked else {})
+
+
+def new_aliases(old: IndexBody) -> dict[str, Mapping[str, Any]]:
+    """Return the aliases of the new index: those of the old one, and its name. Nobody uses names that we have made."""
+    if _OWN_NAME.fullmatch(old.name):
+        return dict(old.aliases)
+    hidden = {"is_hidden": True} if str(old.settings.get("index.hidden")).lower() == "true" else {}
+    return {**old.aliases, old.name: hidden}
+
+
+def next_rate(rate: int, load: Load) -> int:
+    """Return how many documents a second the engine may copy from now on."""
+    wanted = {Load.CALM: rate * 2, Load.FAIR: rate, Load.BUSY: rate // 2, Load.ALARM: RATE_LEAST}[load]
+    return max(RATE_LEAST, min(wanted, RATE_MOST))
+
+
+def _has_writers(body: IndexBody) -> bool:
+    """Whether clients may write to the index. They write to the newest index of a data stream or of a rollover."""
+    rolled_over = any(alias.get("is_write_index") is False for alias in body.aliases.values())
+    return not (body.blocked or body.data_stream is not None or rolled_over or rollover_alias(body))
+
+
+def _size_bytes(seen: Observation, index: str) -> int | None:
+    sizes = [copy.size_bytes for copy in seen.shards if copy.index == index and copy.node is not None]
+    return None if None in sizes or not sizes else sum(one or 0 for one in sizes)
+
+
+def _problems(seen: Observation, index: IndexSeen, body: IndexBody, oldest: NodeSeen) -> Iterator[Finding]:
+    """Yield each reason why Shardlift cannot build this index again."""
+    for reason, evidence, remedy in (*_state(seen, index), *_kind(index, seen), *_content(index, body, oldest)):
+        yield blocks(
+            index.name,
+            reason=f"Shardlift cannot rebuild this index: {reason}",
+            evidence=evidence,
+            remedy=remedy,
+            rule="index_compatible",
+        )
+
+
+def _state(seen: Observation, index: IndexSeen) -> Iterator[tuple[str, str, str]]:
+    if index.closed:
+        yield (
+            "it is closed",
+            "state close",
+            f"{request('POST {}/_open', index.name)}, then try again; or {delete_index(index.name)}",
+        )
+    if found := [key for key in _OTHER_BLOCKS if index.settings.get(key) == "true"]:
+        # With a block of its metadata, the engine accepts only a request that lifts such a block, and nothing else.
+        lifts = " and ".join(put_index(index.name, key, None) for key in found)
+        yield "a block forbids it", f"{' and '.join(found)}: true", f"{lifts}, then try again"
+    missing = [
+        group
+        for group, copies in seen.groups.items()
+        if group[0] == index.name and not any(copy.primary and copy.serving for copy in copies)
+    ]
+    if missing:
+        shards = ", ".join(str(shard) for _, shard in missing)
+        yield "a primary is not started", f"shard {shards}", "bring back its node, or restore the index from a snapshot"
+    size_bytes, free_bytes = _size_bytes(seen, index.name), _free_bytes(seen)
+    if size_bytes is not None and free_bytes is not None and size_bytes > free_bytes:
+        yield (
+            "the disks have no room for a second one",
+            f"it has {size(size_bytes)}, and {size(free_bytes)} are free below the low watermark",
+            "free disk space, or add a data node",
+        )
+
+
+def _kind(index: IndexSeen, seen: Observation) -> Iterator[tuple[str, str, str]]:
+    if index.searchable_snapshot:
+        yield (
+            "it is a searchable snapshot",
+            f"index.store.type is {index.settings['index.store.type']}",
+            f"restore it from its snapshot as a normal index; only then {delete_index(index.name)}",
+        )
+    if index.frozen:
+        yield (
+            "it is frozen, and the engine would copy nothing",
+            "index.frozen is true",
+            request("POST {}/_unfreeze", index.name),
+        )
+    if index.follower:
+        yield (
+            "it follows an index of another cluster",
+            "a CCR follower",
+            f"to make it a normal index for good: {', '.join(request(one, index.name) for one in _UNFOLLOW)}",
+        )
+    if is_system(index):
+        yield "it is a system index", "the engine or a plugin keeps its own data there", rebuild_by_engine(index, seen)
+
+
+def _content(index: IndexSeen, body: IndexBody, oldest: NodeSeen) -> Iterator[tuple[str, str, str]]:
+    source = body.mappings.get("_source", {})
+    if str(source.get("enabled")).lower() == "false" or source.get("excludes") or source.get("includes"):
+        yield (
+            "it does not keep whole documents",
+            f"_source is {dict(source)}",
+            f"fill a new index from where the documents came from; only then {delete_index(index.name)}",
+        )
+    modifies = oldest.engine is EngineKind.ELASTICSEARCH and oldest.version >= _FIRST_MODIFY
+    if body.data_stream is not None and not modifies:
+        yield (
+            f"{oldest.engine} {oldest.version} cannot exchange an index of a data stream",
+            f"it belongs to the data stream {body.data_stream}",
+            "reindex it into another data stream, or wait until the retention deletes the index",
+        )
+    name = new_name(index.name, oldest.version)
+    if len(name.encode()) > _NAME_MAX_BYTES:
+        yield (
+            "its new name would be too long",
+            name,
+            f"reindex it into an index with a shorter name; only then {delete_index(index.name)}",
+        )
+
+
+def _free_bytes(seen: Observation) -> int | None:
+    """Return the free bytes of all data nodes, without those that must stay free. None if a disk is unknown."""
+    free = 0
+    for node in seen.nodes:
+        if node.holds_data:
+            if node.disk_total_bytes is None or node.disk_available_bytes is None:
+                return None
+            free += max(0, node.disk_available_bytes - (free_at_low(seen.settings, node.disk_total_bytes) or 0))
+    return free

@@ -1,0 +1,156 @@
+"""The order of the nodes, and which of them stop together. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+
+from shardlift.model import Node, Observation, Severity
+from shardlift.planning.plan.votes import masters_at_once
+from shardlift.planning.roles import eligible, expected_data, expected_masters, tier
+from shardlift.planning.rules.lists import check_batches
+from shardlift.planning.rules.rule_input import RuleInput
+
+Batches = tuple[tuple[Node, ...], ...]
+
+
+def order_nodes(nodes: Iterable[Node], seen: Observation) -> tuple[Node, ...]:
+    """Return the nodes in their order.
+
+    1. Nodes that are out of the cluster: a repair makes nothing worse.
+    2. Nodes that are not master-eligible, tier by tier: a newer master may refuse an older node.
+    3. Master-eligible nodes, tier by tier. The elected master comes last, so that mastership moves only once.
+
+    Within a tier the order is zone by zone, the zone of the elected master last. So one zone soon has several upgraded
+    nodes, which can take the replicas that no older node may have.
+    """
+    nodes = tuple(nodes)
+    masters_node = next((node for node in nodes if node.name == seen.elected), None)
+    zones = _zones_in_order(nodes, masters_node)
+
+    def rank(item: tuple[int, Node]) -> tuple[bool, bool, bool, int, int, int]:
+        position, node = item
+        member = seen.node(node.name)
+        return (
+            member is not None,
+            eligible(node, member),
+            node is masters_node,
+            tier(node, member),
+            zones.index(node.zone),
+            position,
+        )
+
+    return tuple(node for _, node in sorted(enumerate(nodes), key=rank))
+
+
+def make_batches(rule_input: RuleInput) -> Batches:
+    """Return the nodes in order, in batches as large as the request allows and the rules prove safe.
+
+    Nodes of a batch are in one zone and tier, keep their data, and share no shard. A batch has at most half of the data
+    nodes, and one master-eligible node or as many as `masters_at_once` allows. If a rule still objects, each node stops
+    alone.
+    """
+    singles = tuple((node,) for node in order_nodes(rule_input.to_stop, rule_input.seen))
+    limit = min(rule_input.batch_size, len(expected_data(rule_input)) // 2)
+    if limit < 2 or not rule_input.strategy.keeps_data or rule_input.unsaved:  # noqa: PLR2004  (two make a batch)
+        return singles
+    batches = _grouped(rule_input, limit)
+    found = check_batches(replace(rule_input, budget=limit), batches)
+    return singles if any(finding.severity is Severity.BLOCK for finding in found) else batches
+
+
+def why_alone(rule_input: RuleInput) -> str:
+    """Return why `make_batches` lets each node stop alone, though the strategy keeps the data."""
+    data = len(expected_data(rule_input))
+    limit = min(rule_input.batch_size, data // 2)
+    if limit < 2:  # noqa: PLR2004  (as above)
+        return f"at most half of the {data} data nodes may be away"
+    found = check_batches(replace(rule_input, budget=limit), _grouped(rule_input, limit))
+    return next(
+        (finding.reason for finding in found if finding.severity is Severity.BLOCK),
+        "they must be of one zone and tier, have no copies of the same shard, and not both be needed as masters",
+    )
+
+
+def _grouped(rule_input: RuleInput, limit: int) -> Batches:
+    seen, members = rule_input.seen, rule_input.seen.members
+    # Any two nodes share a shard with a copy on every data node. The rule checks that one started copy stays.
+    everywhere = {index.name for index in seen.indices if index.expands_to_all}
+    # Missing nodes are repaired first, so no master is missing when the first batch stops.
+    masters = masters_at_once(rule_input, expected_masters(rule_input))
+    batches: list[list[Node]] = []
+    held: set[tuple[str, int]] = set()
+    alone = True
+    for node in _zone_by_zone(rule_input):
+        mine = {copy.group for copy in seen.copies_on(node.name) if copy.index not in everywhere}
+        last = batches[-1] if batches else []
+        repair = node.name not in members
+        fits = (
+            not (alone or repair)
+            and len(last) < limit
+            and _alike(rule_input, last[0], node)
+            and not mine & held
+            and sum(_can_lead(rule_input, one) for one in (*last, node)) <= masters
+        )
+        if fits:
+            last.append(node)
+            held |= mine
+        else:
+            batches.append([node])
+            held = mine
+        # The canary, which is the first node that needs no repair, stops alone. So does each repaired node.
+        alone = repair or (
+            rule_input.canary and all(one.name not in members for batch in batches[:-1] for one in batch)
+        )
+    return tuple(tuple(batch) for batch in batches)
+
+
+def _zone_by_zone(rule_input: RuleInput) -> list[Node]:
+    """Return the nodes tier by tier, then zone by zone. In a zone, master-eligible nodes come last.
+
+    The elected master is the last of all. The master-eligible nodes of its zone and tier come right before it, so that
+    they can be its batch, unless a warmer tier also has master-eligible nodes.
+    """
+    seen = rule_input.seen
+    nodes = rule_input.to_stop
+    masters_node = next((node for node in nodes if node.name == seen.elected), None)
+    zones = _zones_in_order(nodes, masters_node)
+    places = {node.name: _place(rule_input, node) for node in nodes}
+    warmest = max((tier for can_lead, tier, _ in places.values() if can_lead), default=0)
+    last = None if masters_node is None else places[masters_node.name]
+
+    def rank(node: Node) -> tuple[bool, bool, bool, int, int, bool]:
+        can_lead, at, zone = place = places[node.name]
+        return (
+            seen.node(node.name) is not None,
+            node is masters_node or (place == last and at == warmest),
+            node is masters_node,
+            at,
+            zones.index(zone),
+            can_lead,
+        )
+
+    return sorted(nodes, key=rank)
+
+
+def _place(rule_input: RuleInput, node: Node) -> tuple[bool, int, str]:
+    """Return whether the node is master-eligible, its tier, and its zone."""
+    return _can_lead(rule_input, node), tier(node, rule_input.seen.node(node.name)), node.zone
+
+
+def _zones_in_order(nodes: Iterable[Node], masters_node: Node | None) -> list[str]:
+    """Return the zones in the order of the nodes, that of the elected master last."""
+    zones = list(dict.fromkeys(node.zone for node in nodes))
+    if masters_node is not None:
+        zones.remove(masters_node.zone)
+        zones.append(masters_node.zone)
+    return zones
+
+
+def _alike(rule_input: RuleInput, one: Node, other: Node) -> bool:
+    members = rule_input.seen.members
+    return one.zone == other.zone and tier(one, members[one.name]) == tier(other, members[other.name])
+
+
+def _can_lead(rule_input: RuleInput, node: Node) -> bool:
+    return eligible(node, rule_input.seen.node(node.name))

@@ -1,0 +1,260 @@
+"""The dry run of a whole plan: node by node, where every shard copy goes, and which cannot move. Pure."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+
+from shardlift.model import (
+    ClusterSettings,
+    DiskPeak,
+    EngineKind,
+    Finding,
+    Forecast,
+    Inflow,
+    Leaving,
+    Move,
+    NodeForecast,
+    NodePlan,
+    Plan,
+    Severity,
+    TaskKind,
+)
+from shardlift.planning.advice.blocked_copies import Obstacles, stuck_findings
+from shardlift.planning.allocation.chooser import Chooser
+from shardlift.planning.allocation.evacuation import Drained, bring_back, drain, take_down, wipe
+from shardlift.planning.allocation.state import Copy, Place, State, build_state
+from shardlift.planning.estimates.final_balancing import final_balancing
+from shardlift.planning.plan.planner import draft_plan, plan_upgrade
+from shardlift.planning.plan.spare_nodes import spare_nodes
+from shardlift.planning.rules.availability import single_copies
+from shardlift.planning.rules.lists import ALONE
+from shardlift.planning.rules.placement import unfitting
+from shardlift.planning.rules.returning import copies_can_return, homeless_copies
+from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.planning.rules.zones import held_settings
+
+_TARGETS_MAX = 8
+# So many moves the engine checks at once.
+_FIRST_MOVES_MAX = 100
+
+
+def plan_and_forecast(rule_input: RuleInput) -> tuple[Plan | None, Forecast | None, tuple[Finding, ...]]:
+    """Return the plan, its dry run, and the findings of both. There is no plan if a finding blocks.
+
+    The dry run takes place all the same, so that one answer has all obstacles. It is None if there is nothing to do.
+    """
+    plan, findings = plan_upgrade(rule_input)
+    if len(rule_input.cluster.nodes) == 1 and any(finding.rule == "data_nodes_minimum" for finding in findings):
+        return None, None, tuple(finding for finding in findings if finding.rule in ALONE)
+    draft = plan or draft_plan(rule_input)
+    if not draft.batches:
+        return plan, None, findings
+    dry_run = forecast(rule_input, draft)
+    refused = {index.name for index in unfitting(rule_input)}
+    if any(finding.rule == copies_can_return.__name__ for finding in findings):
+        refused |= {copy.index for copy in homeless_copies(rule_input)}
+    canary = next((node.name for node in draft.nodes if node.canary), None)
+    findings += stuck_findings(rule_input, dry_run, refused, canary)
+    if any(finding.severity is Severity.BLOCK for finding in findings):
+        plan = None
+    if plan is not None:
+        plan = _with_amounts(plan, dry_run)
+    return plan, dry_run, findings
+
+
+def _with_amounts(plan: Plan, dry_run: Forecast) -> Plan:
+    """Return the plan with what the dry run has moved, for the ETA."""
+    batches = tuple(
+        tuple(replace(node, leaving=dry_run.leaving[node.name]) for node in batch) for batch in plan.batches
+    )
+    return replace(plan, batches=batches, balancing=dry_run.balancing)
+
+
+def forecast(rule_input: RuleInput, plan: Plan, on_move: Callable[[Move], None] | None = None) -> Forecast:
+    """Walk through the plan, with the forced zones of that time. `on_move` gets each move off an evacuated node."""
+    release = (rule_input.image.engine is EngineKind.OPENSEARCH, rule_input.image.version)
+    seen = replace(rule_input.seen, settings=held_settings(rule_input))
+    state = build_state(seen, (*rule_input.cluster.nodes, *spare_nodes(plan, rule_input)), release)
+    return _Walk(state, plan, on_move, _leaves(rule_input)).run(rule_input.seen.settings)
+
+
+def _leaves(rule_input: RuleInput) -> Callable[[Copy], bool]:
+    """Return which copies leave a node that keeps the others.
+
+    In a restart, these are the ones that are single now. The model knows too little of a node under repair to see all
+    replicas return to it, and that must not refuse a restart.
+    """
+    if rule_input.kind is not TaskKind.REBOOTING:
+        return lambda copy: copy.last
+    single = {shard for node in rule_input.to_stop for shard in single_copies(rule_input, node.name)}
+    return lambda copy: (copy.group.index.name, copy.group.shard) in single and copy.last
+
+
+@dataclass(slots=True)
+class _Tally:
+    """Counts for one node, from the moment it closes until it is back."""
+
+    copies: int = 0
+    size_bytes: int = 0
+    targets: dict[str, int] = field(default_factory=lambda: defaultdict(int))
+    bytes_to: dict[str, int] = field(default_factory=lambda: defaultdict(int))
+    kept: int = 0
+    held: int = 0
+    dropped: int = 0
+    rebuilt: int = 0
+    rebuilt_bytes: int = 0
+    waiting: int = 0
+    alone: int = 0
+
+    def add(self, target: str, size_bytes: int) -> None:
+        self.copies += 1
+        self.size_bytes += size_bytes
+        self.targets[target] += 1
+        self.bytes_to[target] += size_bytes
+
+    def frozen(self, node: NodePlan, batch: int) -> NodeForecast:
+        order = sorted(self.targets, key=lambda name: (-self.bytes_to[name], -self.targets[name], name))
+        return NodeForecast(
+            name=node.name,
+            batch=batch,
+            drained=node.drained,
+            copies=self.copies,
+            size_bytes=self.size_bytes,
+            targets=tuple(Inflow(name, self.targets[name], self.bytes_to[name]) for name in order[:_TARGETS_MAX]),
+            other_targets=len(order[_TARGETS_MAX:]),
+            kept=self.kept,
+            held=self.held,
+            dropped=self.dropped,
+            rebuilt=self.rebuilt,
+            rebuilt_bytes=self.rebuilt_bytes,
+            waiting=self.waiting,
+            alone=self.alone,
+        )
+
+
+class _Walk:
+    def __init__(
+        self, state: State, plan: Plan, on_move: Callable[[Move], None] | None, leaves: Callable[[Copy], bool]
+    ) -> None:
+        self._state, self._plan, self._on_move, self._leaves = state, plan, on_move, leaves
+        self._chooser = Chooser(state)
+        self._obstacles = Obstacles(state)
+        self._first_moves: list[Move] = []
+        self._leaving: dict[str, Leaving] = {}
+        # The last evacuated nodes are empty, and take the copies of the next ones.
+        self._freshest: tuple[Place, ...] = ()
+
+    def run(self, settings: ClusterSettings) -> Forecast:
+        """`settings`: the values before the task, which apply again after it."""
+        nodes = [node for number, batch in enumerate(self._plan.batches, start=1) for node in self._take(batch, number)]
+        return Forecast(
+            strategy=self._plan.strategy,
+            nodes=tuple(nodes),
+            stuck=self._obstacles.stuck(),
+            unlisted_held=self._obstacles.unlisted[True],
+            unlisted_kept=self._obstacles.unlisted[False],
+            peaks=tuple(
+                DiskPeak(place.name, place.peak_bytes, place.total_bytes)
+                for place in self._state.places.values()
+                if place.peak_bytes
+            ),
+            first_moves=tuple(self._first_moves),
+            waiting=len(self._state.unplaced),
+            exhaustive=self._chooser.exhaustive,
+            leaving=self._leaving,
+            # This comes last, since it changes the state.
+            balancing=final_balancing(self._state, settings, aware=self._plan.aware)
+            if self._plan.balances_at_end
+            else None,
+        )
+
+    def _take(self, batch: tuple[NodePlan, ...], number: int) -> list[NodeForecast]:
+        state, chooser = self._state, self._chooser
+        self._raise_spares(batch)
+        stopping = [(node, state.places[node.name], _Tally()) for node in batch]
+        for _, place, _ in stopping:
+            chooser.close(place)
+        for node, place, tally in stopping:
+            self._leave(node, place, tally)
+            self._leaving[node.name] = Leaving(tally.copies, tally.size_bytes)
+        for node, place, tally in stopping:
+            self._down(node, place, tally)
+        for node, place, _ in stopping:
+            self._hand_over(node, place)
+        for _, place, tally in stopping:
+            for copy in bring_back(state, chooser, place):
+                tally.rebuilt += 1
+                tally.rebuilt_bytes += copy.size_bytes
+        self._freshest = tuple(place for node, place, _ in stopping if node.drained)
+        for node, place, tally in stopping:
+            self._empty_spare(node, place, tally)
+        return [tally.frozen(node, number) for node, _, tally in stopping]
+
+    def _leave(self, node: NodePlan, place: Place, tally: _Tally) -> None:
+        state, chooser = self._state, self._chooser
+        if node.drained:
+            freshest = (state.places[node.fills],) if node.fills else self._freshest
+            tiers = [freshest] if freshest else []
+            self._drain(place, tally, drain(state, chooser, place, tiers=tiers))
+        elif node.moves_last_copies:
+            self._drain(place, tally, drain(state, chooser, place, self._leaves))
+
+    def _raise_spares(self, batch: tuple[NodePlan, ...]) -> None:
+        for name in dict.fromkeys(node.spare for node in batch if node.spare is not None and not node.stands_in):
+            if not self._state.places[name].present:
+                bring_back(self._state, self._chooser, self._state.places[name])
+
+    def _hand_over(self, node: NodePlan, place: Place) -> None:
+        """The node returns with the data folder of the spare node, and so with its copies."""
+        if node.spare is None or not node.takes_over:
+            return
+        spare = self._state.places[node.spare]
+        self._chooser.close(spare)
+        take_down(self._state, spare)
+        for copy in list(spare.copies):
+            self._state.put(copy, place)
+        spare.joining = True
+
+    def _empty_spare(self, node: NodePlan, place: Place, tally: _Tally) -> None:
+        """The copies on the spare node move to the node or to others, and the spare node leaves."""
+        if node.spare is None or not node.empties_spare or node.stands_in:
+            return
+        spare = self._state.places[node.spare]
+        self._chooser.close(spare)
+        self._drain(spare, tally, drain(self._state, self._chooser, spare, tiers=[(place,)]))
+        take_down(self._state, spare)
+        wipe(self._state, spare)
+        spare.joining = True
+
+    def _down(self, node: NodePlan, place: Place, tally: _Tally) -> None:
+        if place.present:
+            waiting, alone = take_down(self._state, place)
+            if not node.drained:
+                tally.waiting, tally.alone = 0 if node.fresh_data else waiting, alone
+        if node.fresh_data:
+            wipe(self._state, place)
+        if node.to_zone is not None:
+            self._state.relocate(place, node.to_zone)
+
+    def _drain(self, place: Place, tally: _Tally, drained: Drained) -> None:
+        first = not self._first_moves
+        for copy, target in drained.moved.items():
+            tally.add(target.name, copy.size_bytes)
+            if first or self._on_move is not None:
+                self._moved(copy, place, target, first=first)
+        tally.dropped += len(drained.dropped)
+        for copy in drained.stuck:
+            held = copy.last
+            tally.held += held
+            tally.kept += not held
+            self._obstacles.add(copy, place, held=held)
+
+    def _moved(self, copy: Copy, source: Place, target: Place, *, first: bool) -> None:
+        move = Move(copy.group.index.name, copy.group.shard, source.name, target.name)
+        if self._on_move is not None:
+            self._on_move(move)
+        # The engine would refuse a move to a spare node that has not joined yet.
+        if first and target.id and len(self._first_moves) < _FIRST_MOVES_MAX:
+            self._first_moves.append(move)

@@ -1,0 +1,75 @@
+"""The plan of an upgrade, or of another task that stops nodes one by one."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from shardlift.model import Finding, Node, NodePlan, NodeSeen, Plan, Severity, Strategy
+from shardlift.planning.plan.batches import make_batches
+from shardlift.planning.plan.spare_nodes import with_spares
+from shardlift.planning.plan.temporary_master import with_temporary_master
+from shardlift.planning.roles import holds_data
+from shardlift.planning.rules.lists import check_batches, check_plan
+from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.planning.rules.zones import forced_zones, turns_aware
+
+
+def plan_upgrade(rule_input: RuleInput) -> tuple[Plan | None, tuple[Finding, ...]]:
+    """Return the plan and all findings. There is no plan if a finding blocks.
+
+    The plan leaves out nodes that already run the image. A batch is one node, unless the request allows larger ones.
+    """
+    findings = check_plan(rule_input)
+    plan = draft_plan(rule_input)
+    nodes = {node.name: node for node in rule_input.cluster.nodes}
+    batches = tuple(tuple(nodes[one.name] for one in batch) for batch in plan.batches)
+    findings += check_batches(replace(rule_input, budget=max(map(len, batches), default=1)), batches)
+    if any(finding.severity is Severity.BLOCK for finding in findings):
+        return None, findings
+    return plan, findings
+
+
+def draft_plan(rule_input: RuleInput) -> Plan:
+    """Return the plan without asking whether it is allowed. The dry run needs it in any case."""
+    members = {member.name: member for member in rule_input.seen.nodes}
+    batches = make_batches(rule_input)
+    # A node that is repaired cannot be the canary: nobody would wait with a node missing.
+    ordered = (node.name for batch in batches for node in batch)
+    first = next((name for name in ordered if name in members), None) if rule_input.canary else None
+    plan = Plan(
+        cluster_id=rule_input.cluster.id,
+        strategy=rule_input.strategy,
+        image_id=rule_input.image.id,
+        batches=tuple(
+            tuple(_node_plan(node, members.get(node.name), rule_input, canary=node.name == first) for node in batch)
+            for batch in batches
+        ),
+        forced=forced_zones(rule_input),
+        aware=turns_aware(rule_input),
+        zone_attribute=rule_input.zone_attribute,
+    )
+    return with_temporary_master(
+        with_spares(plan, rule_input) if rule_input.strategy is Strategy.SURGE else plan, rule_input
+    )
+
+
+def _node_plan(node: Node, member: NodeSeen | None, rule_input: RuleInput, *, canary: bool) -> NodePlan:
+    # A node without data has nothing to drain, and its data path holds the cluster state that lets it vote.
+    with_data = holds_data(node, member)
+    drains = rule_input.strategy.empties and with_data
+    # A canary is always evacuated, so that nothing is missing while it waits for an approval.
+    drained = member is not None and (drains or (canary and with_data))
+    # OpenSearch mounts indices from snapshots on nodes without a data role.
+    has_copies = member is not None and (with_data or bool(rule_input.seen.copies_on(node.name)))
+    return NodePlan(
+        node_id=node.id,
+        name=node.name,
+        from_version="" if member is None else str(member.version),
+        fresh_data=with_data and rule_input.wipes,
+        drained=drained,
+        moves_last_copies=rule_input.moves_last_copies and has_copies and not drained,
+        repair=member is None,
+        canary=canary,
+        to_zone=rule_input.to_zones.get(node.name),
+        host=rule_input.new_hosts.get(node.name),
+    )

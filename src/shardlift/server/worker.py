@@ -1,0 +1,44 @@
+"""`shardlift worker`: the loops of a server, without its API."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from collections.abc import Callable
+
+import structlog
+
+import shardlift.server.real_backend  # noqa: F401  (slow to import, and nobody renews leases meanwhile)
+from shardlift import __version__
+from shardlift.background.loops import working
+from shardlift.config.home import prepare_home
+from shardlift.config.settings import Settings
+from shardlift.errors import UsageError
+from shardlift.server import http_server
+from shardlift.server.backends import open_home_service
+
+_log = structlog.get_logger(__name__)
+
+
+def run_worker(settings: Settings, readied: Callable[[], None]) -> int:
+    """Work until SIGINT or SIGTERM, then return 0. Raises UsageError without a database that others share."""
+    if not settings.database_url:
+        raise UsageError(
+            "a worker needs the PostgreSQL database of its servers, but SHARDLIFT_DATABASE_URL is not set",
+            remedy="set it as for `shardlift serve`; a single server needs no worker",
+        )
+    prepare_home(settings.home)
+    http_server.run(_work(settings, readied))
+    return 0
+
+
+async def _work(settings: Settings, readied: Callable[[], None]) -> None:
+    ended = asyncio.Event()
+    for number in (signal.SIGINT, signal.SIGTERM):
+        asyncio.get_running_loop().add_signal_handler(number, ended.set)
+    async with open_home_service(settings, role="worker") as service:
+        await service.keys.check()  # without the master key, it could not log in to adopted clusters
+        async with working(service):
+            _log.info("working", home=str(settings.home), site=settings.site, version=__version__)
+            readied()
+            await ended.wait()

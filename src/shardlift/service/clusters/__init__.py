@@ -1,0 +1,1 @@
+"""Requests about clusters: create, adopt, check and repair them."""

@@ -1,0 +1,339 @@
+"""Adopts clusters that somebody else has created, and forgets them. Neither changes anything on the cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import uuid
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
+
+from shardlift.config.settings import Settings
+from shardlift.errors import BusyError, EngineError, NotFoundError, ShardliftError, UsageError
+from shardlift.execution.backend import Backend
+from shardlift.hosts.kinds import kind_of
+from shardlift.model import ADOPTED, SSH, Access, Cluster, Node, NodeSeen, SshLogin, Task, TaskStatus
+from shardlift.planning.allocation.limits import zone_attribute
+from shardlift.service.clusters.creation import check_own_name
+from shardlift.service.clusters.existing import cluster_of
+from shardlift.store.encryption import Encryption, key_ids
+from shardlift.store.hooks import access_of, seal_access
+from shardlift.store.journal import Journal
+from shardlift.store.leases import Lease, going_on
+from shardlift.store.store import Store, require_idle
+from shardlift.system.clock import Clock
+from shardlift.text.printed import command, named
+
+if TYPE_CHECKING:  # slow to import
+    from shardlift.hosts.agent.systemd import EngineFound
+
+_STEM_MAX = 27  # a name has up to 32 characters
+
+
+@dataclass(frozen=True, slots=True)
+class NodePlace:
+    """Where a node is installed: `deb`, `rpm`, `docker`, `tar` ..., and its folders (home, data, logs)."""
+
+    installed_as: str
+    folders: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class Adopted:
+    """An adopted cluster. `places`: by node name. `silent`: nodes that do not answer at their own URL.
+
+    `reached`: how many nodes answer at their own URL, or at a given one.
+    """
+
+    cluster: Cluster
+    places: Mapping[str, NodePlace]
+    silent: tuple[str, ...]
+    reached: int
+
+
+class OtherClusterError(UsageError):
+    """The name belongs to another cluster. `free`: a name that no cluster has."""
+
+    def __init__(self, name: str, free: str, evidence: str) -> None:
+        super().__init__(
+            f"Shardlift knows another cluster as {name}: {evidence}",
+            field="name",
+            value=name,
+            remedy=f"choose another name, such as {free}; or add --replace, and Shardlift forgets the known cluster "
+            "with its tasks, its load balancer and its snapshot policy",
+        )
+        self.free = free
+
+
+class Adoption:
+    """Adopts and forgets clusters. `owned` takes a cluster's lease."""
+
+    def __init__(
+        self, store: Store, backend: Backend, encryption: Encryption, clock: Clock, settings: Settings, *,
+        owned: Callable[[str], AbstractAsyncContextManager[Lease]],
+    ) -> None:  # fmt: skip
+        self._owned = owned
+        self._store = store
+        self._backend = backend
+        self._encryption = encryption
+        self._clock = clock
+        self._settings = settings
+
+    async def adopt(self, project_id: str, name: str, access: Access, *, replaces: bool = False) -> Adopted:
+        """Read the cluster, and store its nodes and its login. Does the same again for a cluster that is known.
+
+        With an SSH login, it also finds out how each node is installed on its host. Raises UsageError if nothing usable
+        answers, EngineError if the cluster refuses the login, and DriverError if a host does.
+
+        Raises OtherClusterError if the name belongs to another cluster. With `replaces`, Shardlift forgets that one
+        instead, so that the new one inherits nothing from it.
+        """
+        from shardlift.engine.access import with_pinned  # noqa: PLC0415  (slow to import)
+        from shardlift.engine.rest import enter, reachable  # noqa: PLC0415
+
+        check_own_name(name)
+        before = await self._known(project_id, name)
+        access = await asyncio.to_thread(with_pinned, access)
+        engine, _ = await enter(access)
+        async with engine:
+            access = replace(access, cluster_uuid=await engine.cluster_uuid())
+            members, places = await engine.nodes(), await engine.places()
+            settings = await engine.settings(defaults=True)
+        scheme = "https" if access.urls[0].startswith("https:") else "http"
+        urls = {member.name: f"{scheme}://{places[member.name][0]}" for member in members}
+        other = None
+        if before is not None and (evidence := self._difference(before, access.cluster_uuid, urls)):
+            if not replaces:
+                raise OtherClusterError(name, await self.free_name(project_id, name), evidence)
+            other, before = before, None
+        attribute = zone_attribute(settings, members, before.nodes if before else ())
+        answering, given = await reachable(access, urls)
+        direct = tuple(urls[name] for name in sorted(answering))
+        known = replace(access, urls=(*direct, *(url for url in access.urls if url not in direct)))
+        kinds = {member.name: member.installed_as for member in members}
+        if known.ssh is not None:
+            pids = {member.name: places[member.name][1] for member in members}
+            found = await self._find_engines(known.ssh, urls, pids)
+            kinds = {node: engine.kind for node, engine in found.items()}
+            known = replace(known, ssh=replace(known.ssh, units={node: one.unit for node, one in found.items()}))
+        cluster = cluster_of(name, members, attribute, self._clock.now(), self._image_id)
+        cluster = _with_ids(replace(cluster, project_id=project_id, site=self._settings.site), urls, before)
+        if before is not None:
+            cluster, known = await self._with_unfinished(cluster, known, before)
+            known = replace(known, spare_hosts=self._still_spare(before, cluster))
+        async with self._store.database.read() as connection:
+            self._encryption.prepare(await connection.run_sync(key_ids))
+        cluster = replace(
+            cluster,
+            access=seal_access(self._encryption, cluster, known),
+            driver=ADOPTED if known.ssh is None else SSH,
+        )
+        if other is not None:
+            await require_idle(self._store.database, other)  # at once: the lease of a task would keep us waiting
+            await going_on(lambda: self._supplant(other, cluster))
+        elif before is None:
+            await self._store.add_cluster(cluster)
+        else:
+            await self._store.replace_cluster(cluster)
+        return Adopted(
+            await self._store.cluster(cluster.id),
+            {node: NodePlace(kind, places[node][2]) for node, kind in kinds.items()},
+            tuple(name for name in sorted(urls) if name not in answering),
+            len(answering | given),
+        )
+
+    async def free_name(self, project_id: str | None, name: str, cluster_uuid: str | None = None) -> str:
+        """Return the name, or else one like it, that belongs to no cluster but the one with this id of the engine."""
+        _, known = await self._store.clusters(project_id)
+        by_name = {one.name: one for one in known}
+        like = itertools.chain([name], (f"{name[:_STEM_MAX]}-{at}" for at in itertools.count(2)))
+        return next(
+            one for one in like if one not in by_name or (cluster_uuid and cluster_uuid == self._uuid(by_name[one]))
+        )
+
+    def _uuid(self, cluster: Cluster) -> str | None:
+        """Return the engine's id of the cluster. Early releases did not store it, and a master key can get lost."""
+        try:
+            return access_of(self._encryption, cluster).cluster_uuid
+        except ShardliftError:
+            return None
+
+    def _difference(self, known: Cluster, cluster_uuid: str | None, urls: Mapping[str, str]) -> str:
+        """Return what shows that the cluster with this id and these nodes is not the known one. Empty if it is."""
+        known_uuid = self._uuid(known)
+        if known_uuid is not None and cluster_uuid is not None:
+            same = known_uuid == cluster_uuid
+            return (
+                "" if same else f"that one has the cluster_uuid {named(known_uuid)}, and this one {named(cluster_uuid)}"
+            )
+        nodes = {(node.name, (node.address, node.http_port)) for node in known.nodes}
+        shared = any((name, _address(url)) in nodes for name, url in urls.items())
+        return "" if shared else "no node of this one has the name and the address of one of its nodes"
+
+    async def _supplant(self, other: Cluster, cluster: Cluster) -> None:
+        async with self._owned(other.id) as lease:
+            await self._require_restored(
+                other, lease, f"run `{command('shardlift cluster forget {} --force', other.name)}`"
+            )
+            lease.over = True  # it goes with the cluster's row
+            await self._store.add_cluster(cluster, instead_of=other)
+
+    async def refreshed(self, cluster: Cluster, *, keep: bool = True) -> Cluster:
+        """Return an adopted cluster with the releases that its nodes run now: people also upgrade nodes themselves.
+
+        `keep`: store them. Without an answer, or while a task runs, the cluster stays as it is.
+        """
+        if kind_of(cluster.driver).owned or cluster.busy_with is not None:
+            return cluster
+        try:
+            async with self._backend.engine(cluster) as engine:
+                found = self.as_it_runs(cluster, await engine.nodes())
+        except EngineError:  # the check says so
+            return cluster
+        if keep and found is not cluster:
+            _, newest = await self._store.tasks(cluster.id, limit=1)
+            if not any(map(_may_be_retried, newest)):  # a retry needs to know what its nodes ran before
+                await self._store.replace_cluster(found)
+        return found
+
+    def as_it_runs(self, cluster: Cluster, members: Sequence[NodeSeen]) -> Cluster:
+        """Return the cluster with the releases of these members, if it is adopted and idle."""
+        if kind_of(cluster.driver).owned or cluster.busy_with is not None:
+            return cluster
+        by_name = {member.name: member for member in members}
+        nodes = tuple(self._running(cluster, node, by_name.get(node.name)) for node in cluster.nodes)
+        if nodes == cluster.nodes:
+            return cluster
+        oldest = min(members, key=lambda member: member.release)
+        return replace(
+            cluster, nodes=nodes, engine=oldest.engine, version=oldest.version, image_id=self._image_id(oldest)
+        )
+
+    def logs_in(self, cluster: Cluster) -> bool:
+        """Return whether Shardlift sends a password, a key or a certificate to the cluster."""
+        if cluster.access is None:
+            return False
+        access = access_of(self._encryption, cluster)
+        return bool(access.authorization or access.client_pem)
+
+    def units(self, cluster: Cluster) -> Mapping[str, str]:
+        """Return the systemd unit of each node, by its name. Empty unless Shardlift has found them over SSH."""
+        login = access_of(self._encryption, cluster).ssh if cluster.driver == SSH else None
+        return {} if login is None else login.units
+
+    def _running(self, cluster: Cluster, node: Node, member: NodeSeen | None) -> Node:
+        if member is None:
+            return node
+        try:
+            known = self._backend.target(cluster, node.image_id)
+        except (NotFoundError, UsageError):
+            return replace(node, image_id=self._image_id(member))
+        same = (known.engine, known.version) == (member.engine, member.version)
+        return node if same else replace(node, image_id=self._image_id(member))
+
+    def _still_spare(self, before: Cluster, cluster: Cluster) -> Mapping[str, str]:
+        """Return the spare hosts that have no node now. A lost master key must not prevent a new login."""
+        taken = {node.address for node in cluster.nodes}
+        try:
+            hosts = access_of(self._encryption, before).spare_hosts
+        except ShardliftError:
+            return {}
+        return {host: zone for host, zone in hosts.items() if host not in taken}
+
+    async def _with_unfinished(self, cluster: Cluster, access: Access, before: Cluster) -> tuple[Cluster, Access]:
+        """Keep the nodes that are down because an upgrade of them failed. Its retry needs them."""
+        present = {node.name for node in cluster.nodes}
+        taken = {(node.address, node.http_port) for node in cluster.nodes}
+        _, newest = await self._store.tasks(before.id, limit=1)
+        planned = {node.name for task in newest if _may_be_retried(task) for node in task.plan.nodes}
+        missing = [node for node in before.nodes if node.name in planned - present]
+        down = tuple(node for node in missing if (node.address, node.http_port) not in taken)
+        if down and access.ssh is not None and before.access is not None:
+            old = access_of(self._encryption, before).ssh
+            units = {} if old is None else {node.name: old.units[node.name] for node in down if node.name in old.units}
+            access = replace(access, ssh=replace(access.ssh, units={**units, **access.ssh.units}))
+        return replace(cluster, nodes=(*cluster.nodes, *down)), access
+
+    async def forget(self, cluster: Cluster, lease: Lease, *, force: bool) -> None:
+        """Remove the cluster from the database. Raises BusyError while settings that Shardlift changed are in force."""
+        if not force:
+            await self._require_restored(cluster, lease, "use --force")
+        lease.over = True  # it goes with the cluster's row
+        await self._store.remove_cluster(cluster.id)
+
+    async def _require_restored(self, cluster: Cluster, lease: Lease, by_force: str) -> None:
+        if changes := await Journal(self._store.database, lease).open_changes():
+            keys = ", ".join(sorted({change.key for change in changes}))
+            raise BusyError(
+                f"Shardlift has not restored yet what it changed on {cluster.name}: {keys}",
+                field="cluster",
+                value=cluster.name,
+                remedy=f"bring the cluster back, and Shardlift restores it; or restore it yourself, and {by_force}",
+            )
+
+    async def _find_engines(
+        self, login: SshLogin, urls: Mapping[str, str], pids: Mapping[str, int]
+    ) -> Mapping[str, EngineFound]:
+        """Return how each node is installed on its host. Raises UsageError if Shardlift cannot upgrade a node."""
+        from shardlift.hosts.ssh.agents import ReachedHosts  # noqa: PLC0415  (slow to import)
+
+        hosts = ReachedHosts(login, self._settings)
+        try:
+            found = await hosts.find_engines({name: (_address(url)[0], pids[name]) for name, url in urls.items()})
+        finally:
+            await hosts.close()
+        for name, engine in found.items():
+            if engine.kind not in {"deb", "rpm", "archive"} or not engine.unit:
+                state = f"is installed as {engine.kind}" if engine.unit else "was not started by systemd"
+                raise UsageError(
+                    f"Shardlift cannot work on the host of {name}: the engine there {state}",
+                    field="ssh",
+                    value=name,
+                    remedy="leave out --ssh, and upgrade the cluster with --by-hand or --host-command",
+                )
+        return found
+
+    async def _known(self, project_id: str, name: str) -> Cluster | None:
+        try:
+            known = await self._store.cluster(name, project_id)
+        except NotFoundError:
+            return None
+        if kind_of(known.driver).owned:
+            raise UsageError(
+                f"Shardlift itself has created the cluster {name}",
+                field="name",
+                value=name,
+                remedy="choose another name for the adopted one",
+            )
+        return known
+
+    def _image_id(self, member: NodeSeen) -> str:
+        """Return the image of this release. The catalogue need not know what runs today."""
+        reference = f"{member.engine}:{member.version}"
+        try:
+            return self._backend.image(reference).id
+        except NotFoundError:
+            return reference
+
+
+def _with_ids(cluster: Cluster, urls: Mapping[str, str], before: Cluster | None) -> Cluster:
+    """Return the cluster with the ids that it had before, or with new ones, and with the URL of each node."""
+    known = before or replace(cluster, id=str(uuid.uuid4()), nodes=())
+    ids, nodes = {node.name: node.id for node in known.nodes}, []
+    for node in cluster.nodes:
+        url, node_id = urls[node.name], ids.get(node.name) or str(uuid.uuid4())
+        address, port = _address(url)
+        nodes.append(replace(node, id=node_id, cluster_id=known.id, address=address, http_port=port, rest_url=url))
+    return replace(cluster, id=known.id, created_at=known.created_at, nodes=tuple(nodes))
+
+
+def _may_be_retried(task: Task) -> bool:
+    return task.status is TaskStatus.FAILED and not task.aborting
+
+
+def _address(url: str) -> tuple[str, int]:
+    """Return host and port of a node's own URL."""
+    host, _, port = url.partition("://")[2].rpartition(":")
+    return host.strip("[]"), int(port)

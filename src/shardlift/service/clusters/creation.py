@@ -1,0 +1,331 @@
+"""Creating and deleting clusters. Both act on hosts, so both hold the cluster lease."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import uuid
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+
+import structlog
+
+from shardlift.config.settings import Settings
+from shardlift.engine.protocol import Engine
+from shardlift.errors import BusyError, DriverError, EngineError, NotFoundError, ShardliftError, UsageError
+from shardlift.execution.backend import Backend
+from shardlift.hosts.kinds import kind_of
+from shardlift.hosts.protocol import Owner, able
+from shardlift.model import Cluster, ClusterStatus, EngineKind, Health, Image, InstanceType, Node, Simulation
+from shardlift.model.requests import CreateCluster
+from shardlift.service.tasks.moves import ZONE
+from shardlift.simulator.clusters import layout
+from shardlift.store.codec import spare_from
+from shardlift.store.journal import Journal
+from shardlift.store.leases import SPARE, Lease, Leases, going_on
+from shardlift.store.store import Store, begin_removal, require_available, require_idle, set_created
+from shardlift.system.clock import Clock
+from shardlift.text.printed import command
+
+_log = structlog.get_logger(__name__)
+
+_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,31}")
+_OWN_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.-]{0,31}")
+_SHORTEST = 4  # the rule of CSS for clusters that it creates
+_WITH_DATA = {InstanceType.ESS, InstanceType.COLD}
+_JOIN_POLL_S = 5.0
+_ROUND_S = 0.3
+_GIVEN_BACK_S = 3.0
+_CLAIM_POLL_S = 0.5
+# As CSS has them. No public text names its client nodes.
+_NODE_NAMES = {
+    InstanceType.ESS: "{}-ess-esn-{}-1",
+    InstanceType.COLD: "{}-ess-cold-esn-{}-1",
+    InstanceType.CLIENT: "{}-ess-client-esn-{}-1",
+    InstanceType.MASTER: "{}-ess-master-esn-{}-1",
+}
+
+
+def check_name(name: str) -> None:
+    """Raises UsageError unless Shardlift may create a cluster of this name."""
+    if len(name) < _SHORTEST or not _NAME.fullmatch(name):
+        raise _bad_name(name, f"use {_SHORTEST} to 32 letters, digits, - or _, beginning with a letter")
+
+
+def check_own_name(name: str) -> None:
+    """Raises UsageError unless people may give this name to a cluster of their own, such as `dev` or `search.prod`."""
+    if not _OWN_NAME.fullmatch(name):
+        raise _bad_name(name, "use 1 to 32 letters, digits, - . or _, beginning with a letter")
+
+
+def _bad_name(name: str, remedy: str) -> UsageError:
+    return UsageError(f"{name!r} cannot name a cluster", field="name", value=name, remedy=remedy)
+
+
+def validate(request: CreateCluster) -> None:
+    """Raises UsageError that names the first wrong field."""
+    check_name(request.name)
+    total = sum(group.count for group in request.groups)
+    kind = kind_of(request.driver)
+    if not (most := kind.nodes_max):
+        remedy = "create it yourself, then run `shardlift cluster adopt NAME URL`"
+        raise UsageError("Shardlift cannot create such a cluster", field="driver", value=request.driver, remedy=remedy)
+    if total < 1 or total > most or any(group.count < 1 for group in request.groups):
+        raise UsageError(f"a cluster has 1 to {most} nodes", field="nodes", value=total, remedy="change the number")
+    kinds = {group.instance_type for group in request.groups}
+    if not kinds & {InstanceType.ESS, InstanceType.MASTER}:
+        raise UsageError(
+            "no node of this cluster can become master",
+            field="roles",
+            value=",".join(sorted(kinds)),
+            remedy="add data nodes (data=3) or dedicated masters (master=3)",
+        )
+    if not request.zones or not all(ZONE.fullmatch(zone) for zone in request.zones):
+        raise UsageError(
+            "a zone's name has 1 to 64 letters, digits, - . or _",
+            field="zones",
+            value=",".join(request.zones),
+            remedy="give zones as a,b,c",
+        )
+    if len(set(request.zones)) != len(request.zones):
+        raise UsageError(
+            "a zone is named twice", field="zones", value=",".join(request.zones), remedy="name each zone once"
+        )
+    if request.simulation is not None and kind.real:
+        raise UsageError(
+            "only simulated clusters take data and a speed",
+            field="driver",
+            value=request.driver,
+            remedy="choose the driver sim, or leave them out",
+        )
+    if not kind.real:
+        data_nodes = sum(group.count for group in request.groups if group.instance_type in _WITH_DATA)
+        layout(data_nodes, request.simulation or Simulation())
+
+
+class ClusterMaker:
+    """Creates and deletes clusters. `site`: that of new clusters, whose nodes run on this machine."""
+
+    def __init__(
+        self, store: Store, leases: Leases, backend: Backend, settings: Settings, clock: Clock, *, site: str
+    ) -> None:
+        self._store = store
+        self._leases = leases
+        self._backend = backend
+        self._settings = settings
+        self._clock = clock
+        self._site = site
+
+    async def create(self, request: CreateCluster) -> Cluster:
+        """Boot all nodes, and wait until they have joined and the cluster is green.
+
+        A new cluster that fails is removed. If an earlier call for the same name was killed, this one continues it.
+        Then a failure removes nothing, because clients may have used the nodes since.
+        """
+        return await going_on(lambda: self._create(request))
+
+    async def _create(self, request: CreateCluster) -> Cluster:
+        validate(request)
+        driver = self._backend.driver(request.driver)
+        image = self._backend.image(request.image)
+        await driver.prepare(image)
+        cluster = await self._interrupted(request, image)
+        continued = cluster is not None
+        if cluster is None:
+            cluster = await self._lay_out(request, image, driver)
+            await self._store.add_cluster(cluster)
+        async with self.owned(cluster.id) as lease:
+            try:
+                status = (await self._store.cluster(cluster.id)).status
+                if status is ClusterStatus.CREATING:
+                    self._backend.register_cluster(cluster, request.simulation)
+                    await self._boot(cluster, image, driver)
+                    await set_created(self._store.database, cluster.id, self._clock.now())
+                else:  # another process was faster while we waited for the lease
+                    require_available(cluster.name, status)
+            except (ShardliftError, asyncio.CancelledError):
+                if not continued and lease.certain():
+                    await asyncio.shield(self._undo(cluster, driver, lease))
+                raise
+        return await self._store.cluster(cluster.id)
+
+    async def delete(self, cluster: Cluster) -> None:
+        """Stop all nodes and remove every file and row of the cluster. A killed deletion may be repeated.
+
+        Raises BusyError while a task runs on it. The lease is held throughout, and no task can begin meanwhile.
+        """
+        await going_on(lambda: self._delete(cluster))
+
+    async def _delete(self, cluster: Cluster) -> None:
+        await require_idle(self._store.database, cluster)  # before we wait for a lease that the task's runner holds
+        driver = able(self._backend.hosts(cluster), Owner, "delete nodes")
+        async with self.owned(cluster.id) as lease:
+            await begin_removal(self._store.database, cluster, self._clock.now())
+            changes = await Journal(self._store.database, lease).open_changes()
+            spares = [spare_from(change.ours) for change in changes if change.kind == SPARE]
+            nodes = (*spares, *cluster.nodes)
+            ends = await asyncio.gather(*(driver.delete(node) for node in nodes), return_exceptions=True)
+            for failure in filter(None, ends):  # only now: the lease must cover the other deletions too
+                raise failure
+            lease.over = True  # it goes with the cluster's row
+            await self._store.remove_cluster(cluster.id)
+
+    async def _undo(self, cluster: Cluster, driver: Owner, lease: Lease) -> None:
+        """Remove the new cluster. Its row stays if that fails, so that `cluster delete` can remove the rest."""
+        left = False
+        for node in cluster.nodes:
+            try:
+                await driver.delete(node)
+            except ShardliftError as error:
+                left = True
+                remedy = f"run `{command('shardlift cluster delete {}', cluster.name)}`"
+                _log.warning("node_not_removed", node=node.name, error=error.message, remedy=remedy)
+        if not left:
+            lease.over = True  # it goes with the cluster's row
+            await self._store.remove_cluster(cluster.id)
+
+    async def _interrupted(self, request: CreateCluster, image: Image) -> Cluster | None:
+        """Return the cluster of that name whose creation has not ended. Raises UsageError if its options differ."""
+        try:
+            known = await self._store.cluster(request.name, request.project_id)
+        except NotFoundError:
+            return None
+        if known.status is not ClusterStatus.CREATING:
+            return None
+        same = (
+            [(node.instance_type, node.zone) for node in known.nodes] == [one[1:] for one in _planned(request)]
+            and (known.image_id, known.driver, known.strategy) == (image.id, request.driver, request.strategy)
+            and request.heap_mib in {None, known.heap_mib}
+        )
+        if not same:
+            raise UsageError(
+                f"an earlier `cluster create` of {known.name} has not ended, and it had other options",
+                field="name",
+                value=known.name,
+                remedy="repeat it with the same options, or first run "
+                f"`{command('shardlift cluster delete {}', known.name)}`",
+            )
+        return known
+
+    async def _lay_out(self, request: CreateCluster, image: Image, driver: Owner) -> Cluster:
+        planned = _planned(request)
+        places = await driver.allocate(len(planned), await self._store.addresses())
+        dedicated = any(group.instance_type is InstanceType.MASTER for group in request.groups)
+        cluster_id = str(uuid.uuid4())
+        nodes = tuple(
+            Node(
+                id=str(uuid.uuid4()),
+                cluster_id=cluster_id,
+                name=name,
+                instance_type=instance_type,
+                roles=_roles(instance_type, image, dedicated=dedicated),
+                zone=zone,
+                address=address,
+                http_port=http_port,
+                transport_port=transport_port,
+                image_id=image.id,
+            )
+            for (name, instance_type, zone), (address, http_port, transport_port) in zip(planned, places, strict=True)
+        )
+        now = self._clock.now()
+        return Cluster(
+            id=cluster_id,
+            project_id=request.project_id,
+            name=request.name,
+            engine=image.engine,
+            version=image.version,
+            image_id=image.id,
+            driver=request.driver,
+            strategy=request.strategy,
+            status=ClusterStatus.CREATING,
+            created_at=now,
+            updated_at=now,
+            heap_mib=request.heap_mib or self._settings.heap_mib,
+            nodes=nodes,
+            site=self._site,
+        )
+
+    async def _boot(self, cluster: Cluster, image: Image, driver: Owner) -> None:
+        masters = tuple(
+            node.name for node in cluster.nodes if not node.roles or {"master", "cluster_manager"} & {*node.roles}
+        )
+        async with self._backend.engine(cluster) as engine:
+            for node in cluster.nodes:
+                await driver.create(node, image, seeds=cluster.nodes, heap_mib=cluster.heap_mib)
+                await asyncio.sleep(0)  # others want to go on, such as the renewal of leases
+            for node in cluster.nodes:
+                await driver.start(node, bootstrap=masters)
+                await asyncio.sleep(0)
+            await self._joined(cluster, driver, engine)
+
+    async def _joined(self, cluster: Cluster, driver: Owner, engine: Engine) -> None:
+        expected = {node.name for node in cluster.nodes}
+        clock = self._backend.clock(cluster, self._clock)
+        bound_s = self._settings.boot_timeout_s
+        end_s = clock.elapsed_s() + bound_s
+        while clock.elapsed_s() < end_s:
+            for node in cluster.nodes:
+                await asyncio.sleep(0)
+                if await driver.process(node) is None:
+                    tail = "\n".join(await driver.log_tail(node))
+                    raise DriverError(f"{node.name} ended while it was starting:\n{tail}", remedy="see its log above")
+            with suppress(EngineError):
+                if {member.name for member in await engine.nodes()} == expected:
+                    health = await engine.health(wait_status=Health.GREEN, timeout_s=_JOIN_POLL_S)
+                    if health.status is Health.GREEN:
+                        return
+            await clock.sleep(_ROUND_S)
+        tails = "\n".join([line for node in cluster.nodes for line in await driver.log_tail(node, 10)])
+        raise DriverError(
+            f"the nodes did not form a green cluster within {bound_s:.0f} s:\n{tails}",
+            remedy="see the nodes' logs above, or raise SHARDLIFT_BOOT_TIMEOUT_S",
+        )
+
+    async def _claimed(self, cluster_id: str) -> Lease | None:
+        """Wait for the lease: long enough for that of a killed process to run out. None if its holder is alive."""
+        end_s = self._clock.elapsed_s() + self._settings.cluster_lease_s + _GIVEN_BACK_S
+        mark: int | None = None
+        while True:  # ends by the clock
+            lease = await self._leases.claim(cluster_id)
+            left_s = end_s - self._clock.elapsed_s()
+            if lease is not None or left_s <= 0:
+                return lease
+            mark = await self._store.database.wait_change(mark, min(left_s, _CLAIM_POLL_S))
+
+    @asynccontextmanager
+    async def owned(self, cluster_id: str) -> AsyncIterator[Lease]:
+        lease = await self._claimed(cluster_id)
+        if lease is None:
+            raise BusyError(
+                "another process works on this cluster",
+                field="cluster",
+                value=cluster_id,
+                remedy="wait until it has finished, then try again",
+            )
+        async with self._leases.kept(lease, self._settings.cluster_lease_renew_s):
+            yield lease
+
+
+def _planned(request: CreateCluster) -> list[tuple[str, InstanceType, str]]:
+    """Return name, type and zone of each node."""
+    return [
+        (
+            _NODE_NAMES[group.instance_type].format(request.name, number),
+            group.instance_type,
+            request.zones[(number - 1) % len(request.zones)],
+        )
+        for group in request.groups
+        for number in range(1, group.count + 1)
+    ]
+
+
+def _roles(instance_type: InstanceType, image: Image, *, dedicated: bool) -> tuple[str, ...]:
+    """The engine's role words; none means the engine's default (data, ingest and master-eligible)."""
+    opensearch_2 = image.engine is EngineKind.OPENSEARCH and image.version.major > 1
+    if instance_type is InstanceType.MASTER:
+        return ("cluster_manager",) if opensearch_2 else ("master",)
+    if instance_type is InstanceType.CLIENT:
+        return ("ingest",)
+    if instance_type is InstanceType.COLD or dedicated:
+        return ("data", "ingest")
+    return ()

@@ -1,0 +1,150 @@
+"""Checks of clusters that Shardlift did not create. They need a URL and a login that may read, and store nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+
+from shardlift.model import (
+    ALLOCATION_ENABLE,
+    Access,
+    Cluster,
+    ClusterStatus,
+    Forecast,
+    Image,
+    InstanceType,
+    Node,
+    NodeSeen,
+    Observation,
+    Strategy,
+    size_bytes,
+)
+from shardlift.planning.allocation.limits import zone_attribute
+from shardlift.planning.estimates.first_estimate import guess_s
+from shardlift.planning.estimates.new_indices import new_indices_findings
+from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT
+from shardlift.planning.paths.versions import breaking_changes
+from shardlift.planning.plan.dry_run import plan_and_forecast
+from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.planning.snapshots import last_snapshots
+from shardlift.system.clock import SystemClock
+from shardlift.work.checking.observation import observe
+from shardlift.work.checking.reports import CheckReport
+from shardlift.work.checking.threads import in_thread_if_large
+
+_NODE_GONE = {"NODE_LEFT", "NODE_RESTARTING"}  # why a copy is unassigned
+
+
+@dataclass(frozen=True, slots=True)
+class ExistingReport:
+    """The check of an existing cluster. `low_s` and `high_s`: how long its upgrade takes, None without a plan.
+
+    `refused`: what Shardlift could not read, because the login lacks a privilege.
+    """
+
+    name: str
+    seen: Observation
+    image: Image
+    check: CheckReport
+    low_s: float | None
+    high_s: float | None
+    refused: tuple[str, ...] = ()
+
+
+async def check_existing(
+    access: Access, image: Image, *, strategy: Strategy, batch_size: int = 1, backup_check: bool = False
+) -> ExistingReport:
+    """Read the whole cluster once, ask every rule, and plan its upgrade. Raises UsageError or EngineError."""
+    from shardlift.engine.rest import enter  # noqa: PLC0415  (slow to import, and most commands do not need it)
+
+    engine, name = await enter(access)
+    async with engine:
+        seen = await observe(engine, SystemClock(), readiness=True)
+
+    def image_of(node: NodeSeen) -> str:  # nodes that run the target already need no upgrade
+        return image.id if (node.engine, node.version) == (image.engine, image.version) else ""
+
+    asked = RuleInput(
+        seen=seen,
+        cluster=cluster_of(name, seen.nodes, zone_attribute(seen.settings, seen.nodes), seen.at, image_of),
+        image=image,
+        strategy=strategy,
+        batch_size=batch_size,
+        backup_check=backup_check,
+        operated=True,
+    )
+    plan, forecast, findings = await in_thread_if_large(seen, plan_and_forecast, asked)
+    low_s, high_s = (None, None) if forecast is None else _duration_s(seen, forecast)
+    if high_s is not None:
+        findings += new_indices_findings(name, seen, high_s)
+    page = breaking_changes({(node.engine, node.version) for node in seen.nodes}, image)
+    saved = last_snapshots(seen)
+    check = CheckReport("", image.id, strategy, findings, plan, forecast, snapshots=saved, read_first=page)
+    return ExistingReport(name, seen, image, check, low_s, high_s, tuple(sorted(engine.refused)))
+
+
+def restart_under_way(seen: Observation) -> str | None:
+    """Return why someone seems to be restarting the nodes now, None if nobody does.
+
+    Then a node is missing while shard allocation is held for it. Elasticsearch also lists nodes that someone has
+    registered for a shutdown.
+    """
+    if seen.leaving:
+        return f"registered for a shutdown: {', '.join(sorted(seen.leaving))}"
+    enable = seen.settings.effective(ALLOCATION_ENABLE) or "all"
+    waiting = sum(copy.unassigned_reason in _NODE_GONE for copy in seen.shards)
+    if enable == "all" or not waiting:
+        return None
+    return f"{ALLOCATION_ENABLE} is {enable!r}, and shard copies that wait for a missing node: {waiting}"
+
+
+def cluster_of(
+    name: str, members: Sequence[NodeSeen], zone: str, at: datetime, image_of: Callable[[NodeSeen], str]
+) -> Cluster:
+    """Return the cluster as it is, without ids of ours. `zone`: the attribute that has the zone of each node."""
+    oldest = min(members, key=lambda node: node.release)
+    return Cluster(
+        id="",
+        project_id="",
+        name=name,
+        engine=oldest.engine,
+        version=oldest.version,
+        image_id=image_of(oldest),
+        driver="",
+        strategy=Strategy.AUTO,
+        status=ClusterStatus.AVAILABLE,
+        created_at=at,
+        updated_at=at,
+        heap_mib=0,
+        nodes=tuple(_node(member, image_of(member), zone) for member in members),
+    )
+
+
+def _node(seen: NodeSeen, image_id: str, attribute: str) -> Node:
+    address, _, port = seen.address.rpartition(":")
+    return Node(
+        id=seen.id,
+        cluster_id="",
+        name=seen.name,
+        instance_type=instance_type_of(seen),
+        roles=tuple(sorted(seen.roles)),
+        zone=seen.attributes.get(attribute, ""),
+        address=address.strip("[]"),
+        http_port=0,
+        transport_port=int(port),
+        image_id=image_id,
+    )
+
+
+def instance_type_of(seen: NodeSeen) -> InstanceType:
+    """Return the CSS word for what the node does."""
+    if seen.holds_data:
+        return InstanceType.ESS
+    return InstanceType.MASTER if seen.master_eligible else InstanceType.CLIENT
+
+
+def _duration_s(seen: Observation, forecast: Forecast) -> tuple[float, float]:
+    """Return a range for the whole upgrade: each node's restart, and the copies at the engine's recovery limit."""
+    limit = size_bytes(seen.settings.effective(RECOVERY_LIMIT) or "")
+    return guess_s(max((node.batch for node in forecast.nodes), default=0), forecast.size_bytes, limit)

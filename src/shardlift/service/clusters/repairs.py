@@ -1,0 +1,67 @@
+"""Small repairs that a person asks for on the page, while no task runs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from shardlift.access.audit import note
+from shardlift.errors import NotFoundError, RefusedError
+from shardlift.execution.backend import Backend
+from shardlift.hosts.at_once import on_each
+from shardlift.hosts.protocol import Driver, able
+from shardlift.model import ALLOCATION_ENABLE, Cluster, Task, TaskStatus
+from shardlift.store.leases import going_on
+from shardlift.store.store import Store, require_free
+from shardlift.text.readable import some
+from shardlift.work.snapshots import Owned
+
+
+def left_half_done(task: Task | None) -> tuple[str, ...]:
+    """Return the nodes at which the task has ended. They may have half of a release, so nobody just starts them."""
+    return task.current if task is not None and task.status not in {TaskStatus.RUNNING, TaskStatus.SUCCESS} else ()
+
+
+class Repairs:
+    """`owned` takes a cluster's lease: nobody else acts on the cluster meanwhile."""
+
+    def __init__(self, store: Store, backend: Backend, owned: Owned) -> None:
+        self._store = store
+        self._backend = backend
+        self._owned = owned
+
+    async def start_nodes(self, cluster: Cluster, names: Sequence[str]) -> None:
+        """Start the engines of these nodes, unless they run. Does not wait until they have joined."""
+        note("node.start", project_id=cluster.project_id, cluster_id=cluster.id, subject=some(names)[:128])
+        if unknown := sorted({*names} - {node.name for node in cluster.nodes}):
+            raise NotFoundError(f"cluster {cluster.name} has no node {unknown[0]!r}", remedy="choose one of its nodes")
+        require_free(cluster)
+        await going_on(lambda: self._start_nodes(cluster, names))
+
+    async def _start_nodes(self, cluster: Cluster, names: Sequence[str]) -> None:
+        async with self._owned(cluster.id):
+            require_free(await self._store.cluster(cluster.id))
+            newest = (await self._store.newest_tasks([cluster.id])).get(cluster.id)
+            if half := [name for name in left_half_done(newest) if name in names]:
+                raise RefusedError(
+                    f"a task has ended in the middle of its work on {some(half)}",
+                    remedy="retry that task, or begin a new one: it repairs this node first",
+                )
+            driver = able(self._backend.hosts(cluster), Driver, "start nodes")
+            await on_each([cluster.node(name) for name in names], driver.start)
+
+    async def allow_allocation(self, cluster: Cluster) -> None:
+        """Switch on the allocation of shards, as the remedy of the rule `allocation_enabled` does."""
+        note("cluster.allocation", project_id=cluster.project_id, cluster_id=cluster.id)
+        require_free(cluster)
+        await going_on(lambda: self._allow_allocation(cluster))
+
+    async def _allow_allocation(self, cluster: Cluster) -> None:
+        async with self._owned(cluster.id), self._backend.engine(cluster) as engine:
+            require_free(await self._store.cluster(cluster.id))
+            settings = await engine.settings(defaults=True)
+            if (settings.effective(ALLOCATION_ENABLE) or "all").lower() == "all":
+                return
+            layer = "transient" if ALLOCATION_ENABLE in settings.transient else "persistent"
+            await engine.put_setting(
+                layer, ALLOCATION_ENABLE, None if ALLOCATION_ENABLE in settings.layer(layer) else "all"
+            )

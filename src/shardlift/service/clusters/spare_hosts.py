@@ -1,0 +1,81 @@
+"""Spare hosts: machines to which nodes of an adopted cluster may move, each with its zone."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass, replace
+
+from shardlift.access.audit import note
+from shardlift.errors import NotFoundError, UsageError
+from shardlift.execution.backend import Backend
+from shardlift.hosts.protocol import Owner
+from shardlift.model import Cluster
+from shardlift.service.tasks.moves import ZONE
+from shardlift.store.encryption import Encryption
+from shardlift.store.hooks import access_of, seal_access
+from shardlift.store.leases import Lease, going_on
+from shardlift.store.store import Store, set_access
+
+
+@dataclass(frozen=True)
+class SpareHosts:
+    """Registers spare hosts. `owned`: returns the cluster lease, because moves of nodes change the same data."""
+
+    _store: Store
+    _backend: Backend
+    _encryption: Encryption
+    _owned: Callable[[str], AbstractAsyncContextManager[Lease]]
+
+    def of(self, cluster: Cluster) -> Mapping[str, str]:
+        """Return the zone of each spare host."""
+        return access_of(self._encryption, cluster).spare_hosts if cluster.access else {}
+
+    async def add(self, cluster: Cluster, host: str, zone: str) -> Mapping[str, str]:
+        """Register a host, or change its zone. Raises DriverError if no node could move there."""
+        note("host.add", project_id=cluster.project_id, cluster_id=cluster.id, subject=host)
+        hosts = self._backend.hosts(cluster)
+        if isinstance(hosts, Owner):
+            raise UsageError(
+                f"the nodes of {cluster.name} run on this machine, and need no other host",
+                field="cluster",
+                value=cluster.name,
+                remedy="register hosts for clusters that you have adopted",
+            )
+        if not ZONE.fullmatch(zone):
+            raise UsageError(
+                "a zone's name has 1 to 64 letters, digits, - . or _", field="zone", value=zone, remedy="choose another"
+            )
+        found = await hosts.survey(cluster.nodes[0], host)
+        taken = next((node for node in cluster.nodes if node.address in {host, found.address}), None)
+        if taken is not None:
+            raise UsageError(
+                f"{host} is the host of {taken.name}", field="host", value=host, remedy="register a host without a node"
+            )
+        return await going_on(lambda: self._change(cluster, lambda known: {**known, host: zone}))
+
+    async def remove(self, cluster: Cluster, host: str) -> Mapping[str, str]:
+        """Forget a spare host. Changes nothing there."""
+        note("host.remove", project_id=cluster.project_id, cluster_id=cluster.id, subject=host)
+
+        def others(known: Mapping[str, str]) -> Mapping[str, str]:
+            if host not in known:
+                raise NotFoundError(
+                    f"{cluster.name} has no spare host {host}",
+                    field="host",
+                    value=host,
+                    remedy="`shardlift host list` shows them",
+                )
+            return {one: zone for one, zone in known.items() if one != host}
+
+        return await self._change(cluster, others)
+
+    async def _change(
+        self, cluster: Cluster, change: Callable[[Mapping[str, str]], Mapping[str, str]]
+    ) -> Mapping[str, str]:
+        async with self._owned(cluster.id):
+            present = await self._store.cluster(cluster.id)
+            hosts = change(self.of(present))
+            access = replace(access_of(self._encryption, present), spare_hosts=dict(hosts))
+            await set_access(self._store.database, cluster.id, seal_access(self._encryption, present, access))
+        return hosts

@@ -1,0 +1,1 @@
+"""Requests about the home itself: its backups, images and profile."""

@@ -1,0 +1,212 @@
+"""Backups of a home, and its move between SQLite and PostgreSQL.
+
+A backup is a tar archive with the database as a SQLite file, the master key, the id of the home and the profile.
+"""
+
+from __future__ import annotations
+
+import io
+import re
+import shutil
+import tarfile
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+from tempfile import TemporaryDirectory, TemporaryFile
+from typing import IO, Any
+
+from shardlift.config.home import home_id, no_server, prepare_home, write_file
+from shardlift.config.settings import Settings
+from shardlift.errors import UsageError
+from shardlift.service.opening import needs_driver
+from shardlift.store import sqlite
+from shardlift.store.copying import copy_rows, count_rows, hand_over, hold_work
+from shardlift.store.encryption import Encryption, key_ids
+from shardlift.store.sqlite_schema import is_empty
+
+_DATABASE, _KEY, _ID, _PROFILE = "shardlift.db", "master.key", "home.id", "credentials.toml"
+_NEEDED = {_DATABASE, _KEY, _ID}
+_TEXT_MAX = 65536
+
+
+@dataclass(frozen=True, slots=True)
+class Restored:
+    """`rows`: their number. `paused`: the ids of the tasks that were running at the time of the backup."""
+
+    rows: int
+    paused: tuple[str, ...]
+
+
+def copy_to_postgresql(settings: Settings) -> int:
+    """Copy the SQLite database of the home to PostgreSQL, and rename the old one. Returns the number of rows."""
+    _require_url(settings)
+    prepare_home(settings.home)
+    _require_database(settings.database_path)
+    with no_server(settings.home), sqlite.last_use(settings.database_path) as source, _new(settings) as target:
+        rows = copy_rows(source, target)
+        hand_over(target, homes=("",), home=home_id(settings.home), site=settings.site)
+        return rows
+
+
+def copy_to_sqlite(settings: Settings) -> int:
+    """Copy the database in PostgreSQL into the home. Shardlift then refuses the old one. Returns the number of rows."""
+    _require_url(settings)
+    prepare_home(settings.home)
+    with (
+        no_server(settings.home),
+        _postgresql().last_use(settings.database_url, settings.home) as source,
+        sqlite.new_database(settings.database_path) as target,
+    ):
+        rows = copy_rows(source, target)
+        hand_over(target, homes=(home_id(settings.home),), home="")
+        return rows
+
+
+def back_up(settings: Settings) -> tuple[IO[bytes], int]:
+    """Return a backup as an open file without a name, and its number of rows. A server may run meanwhile.
+
+    A database of an older version keeps its schema, also in the backup. So both versions can use the backup.
+
+    Raises EncryptionError if the master key does not belong to the database.
+    """
+    if not settings.database_url:
+        _require_database(settings.database_path)
+    with TemporaryDirectory(prefix="shardlift.", dir=settings.home) as folder:
+        copy = Path(folder) / _DATABASE
+        rows = _copy_older(settings, copy)
+        if rows is None:
+            with _in_use(settings) as source, sqlite.new_database(copy) as target:
+                rows = copy_rows(source, target)
+                Encryption(settings.master_key_path).prepare(key_ids(target))
+        file = TemporaryFile(dir=settings.home)  # noqa: SIM115  # the caller closes it
+        with tarfile.open(fileobj=file, mode="w:") as archive:
+            archive.add(copy, _DATABASE)
+            _add_text(archive, _KEY, settings.master_key_path.read_text("ascii"))
+            _add_text(archive, _ID, home_id(settings.home))
+            if settings.credentials_path.exists():
+                _add_text(archive, _PROFILE, settings.credentials_path.read_text("utf-8"))
+    file.seek(0)
+    return file, rows
+
+
+def _copy_older(settings: Settings, copy: Path) -> int | None:
+    """Copy a SQLite file with an older schema, and return its number of rows. Return None for other databases.
+
+    A second copy gets today's schema. This proves that `restore` can use the first one.
+    """
+    if settings.database_url or not sqlite.copy_older(settings.database_path, copy):
+        return None
+    tried = copy.with_name("tried.db")
+    shutil.copyfile(copy, tried)
+    with sqlite.transaction(tried, alone=True) as connection:
+        Encryption(settings.master_key_path).prepare(key_ids(connection))
+        return count_rows(connection)
+
+
+def restore(settings: Settings, file: IO[bytes]) -> Restored:
+    """Restore a backup into a home, or a PostgreSQL database, that is empty. Files that the home has stay as they are.
+
+    All running tasks are paused, because the clusters may have changed since the backup.
+    """
+    prepare_home(settings.home)
+    with no_server(settings.home), TemporaryDirectory(prefix="shardlift.", dir=settings.home) as folder:
+        copy = Path(folder) / _DATABASE
+        texts = _unpack(file, copy)
+        with sqlite.transaction(copy, alone=True) as source, _new(settings) as target:
+            rows = copy_rows(source, target)
+            # The database comes last. So after a crash, this command can run again.
+            _write_missing(settings.master_key_path, texts[_KEY])
+            Encryption(settings.master_key_path).prepare(key_ids(target))
+            _write_missing(settings.home / _ID, texts[_ID])
+            if _PROFILE in texts:
+                _write_missing(settings.credentials_path, texts[_PROFILE])
+            home, site = (home_id(settings.home), settings.site) if settings.database_url else ("", "")
+            hand_over(target, homes=("", texts[_ID]), home=home, site=site)
+            return Restored(rows, hold_work(target, datetime.now(UTC)))
+
+
+def _write_missing(path: Path, text: str) -> None:
+    if not path.exists():
+        write_file(path, text)
+
+
+def _unpack(file: IO[bytes], database: Path) -> dict[str, str]:
+    """Write the database of the backup to `database`, and return its other files. Raises UsageError for other archives.
+
+    It reads only ordinary files with the names that a backup has, so no archive can write anywhere else.
+    """
+    texts: dict[str, str] = {}
+    if not any(file.read(tarfile.BLOCKSIZE)):  # tarfile would take zeros for LZMA, and read all of them
+        raise _no_backup("it is empty, or begins with zeros")
+    file.seek(0)
+    try:
+        with tarfile.open(fileobj=file, mode="r:*") as archive:
+            for member in archive:
+                content = archive.extractfile(member) if member.isreg() and not member.issparse() else None
+                if content is None or member.name not in {*_NEEDED, _PROFILE}:
+                    raise _no_backup(f"it has {member.name[:100]!r}")
+                if member.name == _DATABASE:
+                    with database.open("wb") as sink:
+                        shutil.copyfileobj(content, sink)
+                elif member.size <= _TEXT_MAX:
+                    texts[member.name] = content.read().decode()
+                else:
+                    raise _no_backup(f"its file {member.name} is too large")
+    except (tarfile.TarError, UnicodeDecodeError) as error:
+        raise _no_backup(str(error)) from None
+    missing = _NEEDED - texts.keys() - ({_DATABASE} if database.exists() else set())
+    if missing:
+        raise _no_backup(f"it lacks {', '.join(sorted(missing))}")
+    if not re.fullmatch("[0-9a-f]{32}", texts[_ID]):
+        raise _no_backup(f"{_ID} is not the id of a home")
+    return texts
+
+
+def _no_backup(why: str) -> UsageError:
+    return UsageError(
+        f"the file is not a complete backup of Shardlift: {why}", remedy="name a file that `shardlift backup` has made"
+    )
+
+
+def _add_text(archive: tarfile.TarFile, name: str, text: str) -> None:
+    about = tarfile.TarInfo(name)
+    content = text.encode()
+    about.size, about.mode = len(content), 0o600
+    archive.addfile(about, io.BytesIO(content))
+
+
+def _in_use(settings: Settings) -> AbstractContextManager[Any]:
+    url = settings.database_url
+    return _postgresql().transaction(url) if url else sqlite.transaction(settings.database_path)
+
+
+def _new(settings: Settings) -> AbstractContextManager[Any]:
+    url = settings.database_url
+    return _postgresql().new_database(url) if url else sqlite.new_database(settings.database_path)
+
+
+def _postgresql() -> Any:
+    with needs_driver():
+        from shardlift.store import postgresql  # noqa: PLC0415 - an extra, which most homes do not need
+    return postgresql
+
+
+def _require_database(path: Path) -> None:
+    if is_empty(path):
+        raise UsageError(
+            f"this home has no database: {path} is missing or empty",
+            field="SHARDLIFT_HOME",
+            value=str(path.parent),
+            remedy="set SHARDLIFT_HOME to the home that you mean",
+        )
+
+
+def _require_url(settings: Settings) -> None:
+    if not settings.database_url:
+        raise UsageError(
+            "SHARDLIFT_DATABASE_URL is not set, so it is unknown which PostgreSQL database to use",
+            field="SHARDLIFT_DATABASE_URL",
+            value="",
+            remedy="set it to the URL of that database, such as postgresql://user:password@db.example.com/shardlift",
+        )

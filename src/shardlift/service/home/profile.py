@@ -1,0 +1,126 @@
+"""The profile of the command line: `credentials.toml` in the home, with the key of the first project."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from contextlib import suppress
+from dataclasses import asdict, replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import structlog
+
+from shardlift.config.home import write_file
+from shardlift.config.reading import toml_of
+from shardlift.errors import UsageError
+from shardlift.model.requests import Credentials
+
+if TYPE_CHECKING:  # the command line reads the profile without the service, which is slow to import
+    from shardlift.service.service import Service
+
+_FIRST_PROJECT = "default"
+
+_log = structlog.get_logger(__name__)
+
+
+def read_credentials(path: Path) -> Credentials:
+    """Read a profile. Raises OSError without a file, and ValueError, KeyError or TypeError for a damaged one."""
+    return Credentials(**toml_of(path.read_bytes())["default"])
+
+
+def profile_of(path: Path) -> Credentials | None:
+    """Return the profile, None if there is none yet. Raises UsageError if its file cannot be used."""
+    try:
+        return read_credentials(path)
+    except FileNotFoundError:
+        return None
+    except PermissionError:
+        raise UsageError(
+            f"you have no right to read {path}",
+            remedy="run the command as the owner of the file, or set SHARDLIFT_HOME",
+        ) from None
+    except (OSError, ValueError, KeyError, TypeError):
+        raise UsageError(
+            f"{path} has no usable [default] section",
+            remedy="restore it from a backup; or move it away, then run `shardlift key create --project NAME`",
+        ) from None
+
+
+def write_credentials(path: Path, credentials: Credentials) -> None:
+    """Write the file whole or not at all, readable by its owner alone."""
+    lines = [f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in asdict(credentials).items()]
+    write_file(path, "\n".join(["[default]", *lines, ""]))
+
+
+async def first_project(service: Service, url: str) -> None:
+    """Make the first project and the profile with its keys, unless there is a project.
+
+    Any number of processes can call it at once on a new home, and be killed at any point. The keys are in a file before
+    the database has them. Then that file becomes the profile, by the process that wrote it or by the next one.
+    """
+    path = service.settings.credentials_path
+    staged = path.with_name(f"{path.name}.first")
+    if not await service.projects():
+        await service.keys.create_first_project(
+            _FIRST_PROJECT, lambda made: write_credentials(staged, replace(made, url=url))
+        )
+    if staged.exists():
+        await asyncio.to_thread(_adopt, staged, path, {project.id for project in await service.projects()})
+
+
+def _adopt(staged: Path, path: Path, projects: set[str]) -> None:
+    with suppress(FileNotFoundError):  # another process was faster
+        # Without its project, it is of a process that was killed before the database had the keys.
+        if path.exists() or read_credentials(staged).project_id not in projects:
+            staged.unlink()
+        else:
+            staged.replace(path)
+
+
+async def keep_profile(service: Service, made: Credentials, *, first: bool) -> None:
+    """Write new secrets of the profile's own key into the profile; with `first`, also the first ones of a home."""
+    path = service.settings.credentials_path
+    known = _usable(path)
+    if first and not path.exists():
+        with suppress(FileExistsError):  # another process writes the first ones at this moment
+            await asyncio.to_thread(write_credentials, path, made)
+    elif known is not None and known.ak == made.ak:
+        await asyncio.to_thread(write_credentials, path, replace(made, url=known.url))
+
+
+async def default_project(service: Service) -> str:
+    """Return the id of the profile's project, else that of the only one. A new home gets its first project.
+
+    Raises UsageError when there are several to choose from.
+    """
+    settings = service.settings
+    profile = profile_of(settings.credentials_path)
+    if profile is not None:
+        return profile.project_id
+    await first_project(service, f"http://{settings.host}:{settings.port}")
+    projects = await service.projects()
+    if len(projects) > 1:
+        raise UsageError(
+            "there are several projects, and this home has no profile that names one",
+            field="project",
+            remedy=f"name one of these projects: {', '.join(project.name for project in projects)}",
+        )
+    return projects[0].id
+
+
+async def follow_server(service: Service, url: str) -> None:
+    """Write the server's URL into the profile."""
+    path = service.settings.credentials_path
+    known = _usable(path)
+    if known is not None and known.url != url:
+        await asyncio.to_thread(write_credentials, path, replace(known, url=url))
+
+
+def _usable(path: Path) -> Credentials | None:
+    """Return the profile, if there is one. A damaged one stays as it is: the server works without it."""
+    try:
+        return profile_of(path)
+    except UsageError as error:
+        _log.warning("profile_unusable", file=str(path), error=error.message)
+        return None

@@ -1,0 +1,1 @@
+"""Requests that start or control tasks and jobs."""

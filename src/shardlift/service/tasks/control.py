@@ -1,0 +1,136 @@
+"""Requests about an existing task: pause, resume, approve, retry, abort, and a change of its policy.
+
+Each request may be repeated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+
+from shardlift.errors import NotFoundError, RefusedError, UsageError
+from shardlift.model import Image, Policy, Task, TaskStatus, Wait, WaitKind, partial_account
+from shardlift.model.requests import PolicyChange
+from shardlift.service.tasks.policies import changed_policy
+from shardlift.store.store import Store, set_policy
+from shardlift.system.clock import Clock
+from shardlift.text.printed import command
+
+_ANEW = "start a new upgrade for the nodes that are left"
+_NO_RETRY = {TaskStatus.RUNNING: "wait for its end", TaskStatus.SUCCESS: "there is nothing left to do"}
+
+
+class TaskControl:
+    """Writes requests into the task's row. The process that drives the task follows them.
+
+    `image` returns an image by its id.
+    """
+
+    def __init__(self, store: Store, clock: Clock, project_max: int, image: Callable[[str], Image]) -> None:
+        self._store = store
+        self._clock = clock
+        self._project_max = project_max
+        self._image = image
+
+    async def pause(self, task: Task) -> None:
+        """Pause a RUNNING task before its next node. If its canary waits for approval, it pauses at once."""
+        _in_progress(task, "paused")
+        if not task.paused:
+            await self._store.request(task.id, paused=True)
+
+    async def resume(self, task: Task) -> None:
+        """Let a paused task continue as soon as it is its turn."""
+        _in_progress(task, "resumed")
+        if task.paused:
+            await self._store.request(task.id, paused=False)
+
+    async def approve(self, task: Task) -> None:
+        """Let the canary take shards, and the other nodes follow. The canary need not be back yet."""
+        _in_progress(task, "approved")
+        if not any(node.canary for node in task.plan.nodes):
+            raise RefusedError(
+                f"task {task.id} has no canary to approve",
+                remedy="nothing waits for approval; `shardlift upgrade --canary` makes the first node a canary",
+            )
+        if not task.approved:
+            await self._store.request(task.id, approved=True)
+
+    async def set_policy(self, task: Task, change: PolicyChange) -> None:
+        """Change the policy. A RUNNING task follows it from the next node on, a FAILED task after its retry.
+
+        A paused task stays paused.
+        """
+        policy = changed_policy(task.policy, change)
+        if task.status is not TaskStatus.FAILED or task.aborting:
+            _in_progress(task, "given another policy")
+        if change.canary and not task.policy.canary:
+            raise UsageError(
+                f"task {task.id} was planned without a canary",
+                field="canary",
+                value=True,
+                remedy="pause the task to look at a node, or abort it and start one with a canary for the nodes left",
+            )
+        if policy == task.policy:
+            return
+
+        def changed(now: Policy) -> Policy:
+            return changed_policy(now, change)
+
+        if not await set_policy(self._store.database, task.id, changed, approved=change.canary is False):
+            raise RefusedError(
+                f"task {task.id} has ended meanwhile", remedy="start a new upgrade for the nodes that are left, if any"
+            )
+
+    async def retry(self, task: Task) -> None:
+        """Let a FAILED task continue from its failed sub-step, even if someone had paused it."""
+        if task.status is TaskStatus.FAILED and not task.aborting:
+            await self._store.request_retry(task.id)
+        elif task.status is not TaskStatus.RUNNING or task.execute_times == 1 or task.aborting:
+            raise RefusedError(
+                f"task {task.id} is {task.status}{' and was aborted' if task.aborting else ''}; only a FAILED one that "
+                "was not aborted can be retried",
+                remedy=(not task.aborting and _NO_RETRY.get(task.status)) or _ANEW,
+            )
+
+    async def abort(self, task: Task) -> None:
+        """End a RUNNING task at the next safe point, or a FAILED task at once. The runner restores all settings."""
+        if task.aborting:
+            return
+        if task.status in {TaskStatus.SUCCESS, TaskStatus.PARTIAL_FAILED}:
+            raise RefusedError(f"task {task.id} has ended already: {task.status}", remedy="there is nothing to abort")
+        image: Image | None = None
+        status = TaskStatus.PARTIAL_FAILED if task.completed else TaskStatus.FAILED
+        with suppress(NotFoundError):
+            image = self._image(task.image_id)
+        account = partial_account(task, task.completed, image)
+        await self._store.request_abort(task.id, status, f"given up on request: {account} or as the failure left them")
+
+    async def with_turns(self, tasks: tuple[Task, ...]) -> tuple[Task, ...]:
+        """Return the tasks. Those that wait for their turn get their place in the queue."""
+        projects = {task.project_id for task in tasks if task.status is TaskStatus.RUNNING and task.at_rest}
+        places = await self._store.places(projects, self._clock.now()) if projects else {}
+        return tuple(self._queued(task, places.get(task.id, 0) - self._project_max) for task in tasks)
+
+    def _queued(self, task: Task, position: int) -> Task:
+        if position < 1 or task.status is not TaskStatus.RUNNING:
+            return task
+        reason = (
+            f"its turn: {position} task{'s' * (position > 1)} before it, since at most {self._project_max} clusters of "
+            "a project are worked on at a time; abort or pause another, or raise SHARDLIFT_PROJECT_CLUSTERS_MAX"
+        )
+        return replace(task, queue_position=position, between_nodes=Wait(WaitKind.QUEUE, reason))
+
+
+def _in_progress(task: Task, what: str) -> None:
+    """Raises RefusedError for a task that has ended or is being aborted."""
+    if task.status is TaskStatus.RUNNING and not task.aborting:
+        return
+    if task.status is TaskStatus.RUNNING:
+        remedy = "wait until it ends at the next safe point"
+    elif task.status is TaskStatus.FAILED and not task.aborting:
+        remedy = f"`{command('shardlift task retry {}', task.id)}` lets it go on from the sub-step that failed"
+    else:
+        remedy = "start a new upgrade for the nodes that are left, if any"
+    state = "being aborted" if task.aborting and task.status is TaskStatus.RUNNING else str(task.status)
+    raise RefusedError(f"task {task.id} cannot be {what}: it is {state}", remedy=remedy)

@@ -1,0 +1,288 @@
+"""Changes of zones, replacements and restarts: from the request to the nodes that it is about.
+
+This uses only what Shardlift stores about the cluster. The rules look at the cluster itself afterwards.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+
+from shardlift.errors import NotFoundError, RefusedError, UsageError
+from shardlift.model import (
+    AWARE_OF,
+    AZ_MIGRATE,
+    MULTI_AZ_CHANGE,
+    Cluster,
+    Finding,
+    InstanceType,
+    Node,
+    Severity,
+    Strategy,
+    TaskKind,
+    ZoneChange,
+)
+from shardlift.model.cluster import present_name
+from shardlift.model.requests import Intent, MigrateRequest, Move, ReplaceRequest, RestartRequest
+from shardlift.model.values import listed, spelled
+from shardlift.planning.plan.zone_changes import spread
+from shardlift.text.printed import command
+from shardlift.text.readable import some
+
+ALL = "all"
+ACTIONS = {MigrateRequest: "az_migrate", ReplaceRequest: "replace", RestartRequest: "restart"}  # in the audit log
+ZONE = re.compile(r"[A-Za-z0-9_.-]{1,64}")
+ZONE_KNOWN = "zone_known"
+_NAMED_MAX = 10
+
+
+def intent_of(cluster: Cluster, request: Move, spare_hosts: Mapping[str, str] | None) -> Intent:
+    """Return what a request means for which nodes. A change of zones has passed `check_migration`.
+
+    `spare_hosts`: the zone of each host to which nodes of this cluster may move, None if they stay where they are.
+    """
+    if isinstance(request, MigrateRequest):
+        intent = _migration(cluster, request)
+        if spare_hosts is not None:
+            intent = replace(intent, hosts=_dealt(cluster, intent.to_zones, spare_hosts))
+        return intent
+    if isinstance(request, ReplaceRequest):
+        return _replacement(cluster, request, spare_hosts or {})
+    return _restart(cluster, request)
+
+
+def check_migration(
+    cluster: Cluster, request: MigrateRequest, known_zones: frozenset[str], *, closed: bool
+) -> tuple[Finding, ...]:
+    """Check all of the request that does not depend on where the nodes are now, even while a task moves them.
+
+    Returns a warning for each target that is not among `known_zones`. Raises NotFoundError for it if the zones are
+    `closed`, or if only its case differs. Raises UsageError with the field `inst_type`, `source_az` or `target_az`.
+    """
+    of_type(cluster, request.inst_type, "inst_type")
+    source, target = _zones(request.source, "source_az"), _zones(request.target, "target_az")
+    if _migrate_type(request, target) == AZ_MIGRATE:
+        _check_single(source, target)
+    if not known_zones & {*source}:
+        raise _none_there(request, known_zones)
+    unknown = [zone for zone in target if zone not in known_zones]
+    by_letters = {zone.lower(): zone for zone in sorted(known_zones)}
+    if mistyped := next((zone for zone in unknown if zone.lower() in by_letters), None):
+        meant = by_letters[mistyped.lower()]
+        raise NotFoundError(
+            f"there is no zone {mistyped}, but there is {meant}",
+            field="target_az",
+            value=mistyped,
+            remedy=f"write {meant}; if you mean another zone, add {mistyped} to SHARDLIFT_ZONES",
+        )
+    if unknown and closed:
+        raise NotFoundError(
+            f"there is no zone {unknown[0]}",
+            field="target_az",
+            value=unknown[0],
+            remedy=f"{_others(known_zones - {*source})}add the zone to SHARDLIFT_ZONES",
+        )
+    return tuple(
+        Finding(
+            ZONE_KNOWN,
+            Severity.WARN,
+            zone,
+            "this zone is new: no node of the project is there",
+            f"the known zones are {some(sorted(known_zones - {''}))}",
+            "check its spelling; if you set SHARDLIFT_ZONES to your zones, Shardlift refuses others",
+        )
+        for zone in unknown
+    )
+
+
+def _migration(cluster: Cluster, request: MigrateRequest) -> Intent:
+    """Return which nodes go where: from one zone to another, or dealt evenly over several.
+
+    The request has passed `check_migration`. Raises UsageError if no node has to move.
+    """
+    nodes = of_type(cluster, request.inst_type, "inst_type")
+    source, target = _zones(request.source, "source_az"), _zones(request.target, "target_az")
+    here = frozenset(node.zone for node in nodes)
+    if not here & {*source}:
+        raise _none_there(request, here)
+    migrate_type = _migrate_type(request, target)
+    if migrate_type == AZ_MIGRATE:
+        moves: Mapping[str, str] = {node.name: target[0] for node in nodes if node.zone == source[0]}
+    else:
+        moves = spread(nodes, target)
+    if not moves:
+        raise UsageError(
+            f"the {request.inst_type} nodes are in {request.target} already",
+            field="target_az",
+            value=request.target,
+            remedy="choose other zones",
+        )
+    return Intent(
+        kind=TaskKind.AZ_MIGRATION,
+        strategy=Strategy.DRAIN,
+        chosen=frozenset(moves),
+        to_zones=moves,
+        zones=ZoneChange(request.inst_type, migrate_type, request.source, request.target, _final(nodes, moves)),
+        agency=request.agency,
+        backup_check=request.backup_check,
+        policy=request.policy,
+    )
+
+
+def _dealt(cluster: Cluster, to_zones: Mapping[str, str], spare_hosts: Mapping[str, str]) -> Mapping[str, str]:
+    """Return a spare host for each node, in its new zone. Raises UsageError if there are too few."""
+    free = sorted(spare_hosts)
+    hosts: dict[str, str] = {}
+    for name, zone in to_zones.items():
+        host = next((one for one in free if spare_hosts[one] == zone), None)
+        if host is None:
+            needed, there = sum(one == zone for one in to_zones.values()), [*spare_hosts.values()].count(zone)
+            raise UsageError(
+                f"{needed} nodes of {cluster.name} would move to {zone}, and {there} spare hosts are there",
+                field="cluster",
+                value=zone,
+                remedy=f"register more: `{command('shardlift host add {} HOST --zone {}', cluster.name, zone)}`",
+            )
+        free.remove(host)
+        hosts[name] = host
+    return hosts
+
+
+def _replacement(cluster: Cluster, request: ReplaceRequest, spare_hosts: Mapping[str, str]) -> Intent:
+    """Replace one node. It keeps its id, name and zone. Raises NotFoundError for an unknown node."""
+    node = cluster.find(request.node)
+    if node is None:
+        raise NotFoundError(
+            f"cluster {cluster.name} has no node {request.node!r}",
+            field="node",
+            value=request.node,
+            remedy=f"choose one of: {', '.join(one.name for one in cluster.nodes[:_NAMED_MAX])}",
+        )
+    if node.zone and (zone := spare_hosts.get(request.host, node.zone)) != node.zone:
+        reason = f"{request.host} is in zone {zone}, and {node.name} in {node.zone}"  # the engine would not know
+        raise UsageError(reason, field="host", value=request.host, remedy="choose a host in the node's zone")
+    return Intent(
+        kind=TaskKind.REPLACING,
+        strategy=Strategy.DRAIN if request.migrate_data else Strategy.IN_PLACE,
+        chosen=frozenset({node.name}),
+        unsaved=not request.migrate_data,
+        hosts={node.name: request.host} if request.host else {},
+        agency=request.agency,
+        policy=request.policy,
+    )
+
+
+def _restart(cluster: Cluster, request: RestartRequest) -> Intent:
+    """Restart nodes one by one. They keep their data, and only single copies leave them. Raises UsageError."""
+    names = _matching(cluster, request.by, request.value)
+    if not names:
+        raise UsageError(
+            f"no node of cluster {cluster.name} matches {request.by} {request.value!r}",
+            field="value",
+            value=request.value,
+            remedy="name node types (`all` for every node), node ids or zones, joined by commas",
+        )
+    return Intent(kind=TaskKind.REBOOTING, strategy=Strategy.IN_PLACE, chosen=names, policy=request.policy)
+
+
+def one_image(cluster: Cluster, chosen: Iterable[str]) -> str:
+    """Return the image that all of these nodes run. Raises RefusedError if an upgrade has left them with several."""
+    names = {*chosen}
+    images = sorted({node.image_id for node in cluster.nodes if node.name in names})
+    if len(images) > 1:
+        raise RefusedError(
+            f"the nodes of cluster {cluster.name} run {len(images)} different images: {', '.join(images)}",
+            remedy="finish the earlier upgrade first: `shardlift upgrade` upgrades the nodes that are left",
+        )
+    return images[0]
+
+
+def of_type(cluster: Cluster, inst_type: str, field: str) -> tuple[Node, ...]:
+    """Return the nodes of this CSS type, or every node for `all`. Raises UsageError that names `field`."""
+    if inst_type == ALL:
+        return cluster.nodes
+    if inst_type not in {*InstanceType}:
+        raise UsageError(
+            f"no node type {inst_type!r}",
+            field=field,
+            value=inst_type,
+            remedy=f"choose one of: {', '.join((ALL, *InstanceType))}",
+        )
+    return tuple(node for node in cluster.nodes if node.instance_type == inst_type)
+
+
+def _matching(cluster: Cluster, by: str, value: str) -> frozenset[str]:
+    words = {part.strip() for part in value.split(",") if part.strip()}
+    if by == "role":
+        nodes: Iterable[Node] = (node for word in sorted(words) for node in of_type(cluster, spelled(word), "value"))
+    elif by == "node":
+        refs = words | {*map(present_name, words)}
+        nodes = (node for node in cluster.nodes if node.id in refs or node.name in refs)
+    else:
+        nodes = (node for node in cluster.nodes if node.zone in words)
+    return frozenset(node.name for node in nodes)
+
+
+def _migrate_type(request: MigrateRequest, target: Sequence[str]) -> str:
+    return request.migrate_type or (AZ_MIGRATE if len(target) == 1 else MULTI_AZ_CHANGE)
+
+
+def _check_single(source: Sequence[str], target: Sequence[str]) -> None:
+    """Raise UsageError unless both are one zone, and not the same one."""
+    for field, zones in (("source_az", source), ("target_az", target)):
+        if len(zones) != 1:
+            raise UsageError(
+                f"{AZ_MIGRATE} goes from one zone to one other",
+                field=field,
+                value=",".join(zones),
+                remedy=f"name one zone, or use {MULTI_AZ_CHANGE}",
+            )
+    if source == target:
+        raise UsageError(
+            "source and target are the same zone", field="target_az", value=target[0], remedy="choose another zone"
+        )
+
+
+def _others(zones: frozenset[str]) -> str:
+    return f"choose from {', '.join(sorted(zones))}, or " if zones else ""
+
+
+def _none_there(request: MigrateRequest, zones: frozenset[str]) -> UsageError:
+    node = "node" if request.inst_type == ALL else f"{request.inst_type} node"
+    return UsageError(
+        f"no {node} is in zone {request.source}",
+        field="source_az",
+        value=request.source,
+        remedy=_source_remedy(zones),
+    )
+
+
+def _source_remedy(zones: frozenset[str]) -> str:
+    if named := sorted(zones - {""}):
+        return f"choose from {', '.join(named)}"
+    if zones:
+        return (
+            f"Shardlift knows no zones of these nodes: name their attribute in {AWARE_OF}, and adopt the cluster again"
+        )
+    return "the cluster has no such nodes"
+
+
+def _final(nodes: Iterable[Node], moves: Mapping[str, str]) -> tuple[tuple[str, tuple[str, ...]], ...]:
+    final: dict[str, list[str]] = defaultdict(list)
+    for node in nodes:
+        final[moves.get(node.name, node.zone)].append(node.name)
+    return tuple((zone, tuple(names)) for zone, names in sorted(final.items()))
+
+
+def _zones(text: str, field: str) -> tuple[str, ...]:
+    zones = tuple(dict.fromkeys(listed(text)))
+    if not zones or not all(ZONE.fullmatch(zone) for zone in zones):
+        raise UsageError(
+            f"{text!r} is not a list of zones",
+            field=field,
+            value=text,
+            remedy="a zone's name has 1 to 64 letters, digits, - . or _; several are joined by commas",
+        )
+    return zones

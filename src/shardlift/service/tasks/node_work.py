@@ -1,0 +1,97 @@
+"""Changes of zones, replacements and restarts: what must hold before one of them becomes a task."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, replace
+
+import structlog
+
+from shardlift.access.audit import note
+from shardlift.config.settings import Settings
+from shardlift.errors import UsageError
+from shardlift.execution.backend import Backend
+from shardlift.hosts.protocol import Driver, Machines, Owner
+from shardlift.hosts.ssh.scripts import script_of
+from shardlift.model import Cluster, Finding, Image, Task
+from shardlift.model.requests import Intent, MigrateRequest, Move
+from shardlift.service.clusters.adoption import Adoption
+from shardlift.service.clusters.spare_hosts import SpareHosts
+from shardlift.service.tasks import moves
+from shardlift.service.tasks.upgrade_paths import Keep
+from shardlift.service.tasks.upgrade_types import require_hands
+from shardlift.store.store import Store, require_free
+from shardlift.system.clock import Clock
+from shardlift.work.checking.check import check_intent
+from shardlift.work.checking.reports import CheckReport
+
+Submit = Callable[[Cluster, Image, Intent, Keep], Awaitable[Task]]
+
+_log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True)
+class NodeWork:
+    """Checks such a request, and begins it. `submit`: checks the cluster itself, and stores the task."""
+
+    _store: Store
+    _backend: Backend
+    _settings: Settings
+    _clock: Clock
+    _adoption: Adoption
+    _spare: SpareHosts
+    _submit: Submit
+
+    async def begin(self, cluster: Cluster, request: Move) -> Task:
+        note(moves.ACTIONS[type(request)], project_id=cluster.project_id, cluster_id=cluster.id)
+        cluster = await self._adoption.refreshed(cluster)
+        if isinstance(request, MigrateRequest):
+            for new in await self._check_zones(cluster, request):
+                _log.warning("new_zone", cluster=cluster.name, zone=new.subject, reason=new.reason, remedy=new.remedy)
+            require_free(cluster)  # before the nodes are chosen: a running task moves them
+        intent = moves.intent_of(cluster, request, self._spare_hosts(cluster))
+        require_free(cluster)  # before the image is chosen: a running task changes it
+        await self._require_possible(cluster, intent)
+        return await self._submit(cluster, self._image_of(cluster, intent), intent, self._store.add_task)
+
+    async def check(self, cluster: Cluster, request: Move) -> CheckReport:
+        cluster = await self._adoption.refreshed(cluster, keep=False)
+        new_zones = await self._check_zones(cluster, request) if isinstance(request, MigrateRequest) else ()
+        if not isinstance(self._backend.hosts(cluster), Driver) and not request.policy.operated:
+            # As for an upgrade, only the start must say who works on the hosts.
+            request = replace(request, policy=replace(request.policy, by_hand=True))
+        intent = moves.intent_of(cluster, request, self._spare_hosts(cluster))
+        await self._require_possible(cluster, intent)
+        report = await check_intent(self._backend, self._clock, cluster, self._image_of(cluster, intent), intent)
+        return replace(report, findings=(*new_zones, *report.findings))
+
+    def _spare_hosts(self, cluster: Cluster) -> Mapping[str, str] | None:
+        """Return the spare hosts of the cluster. None if Shardlift gives its nodes another zone where they are."""
+        return None if isinstance(self._backend.hosts(cluster), Owner) else self._spare.of(cluster)
+
+    async def _require_possible(self, cluster: Cluster, intent: Intent) -> None:
+        """Raise UsageError unless somebody can do this on the hosts."""
+        policy, hosts = intent.policy, self._backend.hosts(cluster)
+        require_hands(cluster, hosts, policy, intent.strategy)
+        if policy.script and not policy.operated:
+            script_of(policy.script)
+        if not policy.reboot or policy.operated:
+            return
+        nodes = [node for node in cluster.nodes if node.name in (intent.chosen or ())]
+        shared = "Shardlift itself and all nodes of this cluster run on this machine"
+        if problem := await hosts.reboot_problem(nodes) if isinstance(hosts, Machines) else shared:
+            raise UsageError(
+                f"Shardlift cannot reboot the hosts of {cluster.name} one by one: {problem}",
+                field="reboot",
+                value=cluster.name,
+                remedy="leave out --reboot, or reboot these hosts yourself",
+            )
+
+    async def _check_zones(self, cluster: Cluster, request: MigrateRequest) -> tuple[Finding, ...]:
+        """Check the request with the zones of the setting and of the project. Without the setting, new ones count."""
+        known = self._settings.zone_names | await self._store.zones(cluster.project_id)
+        known |= frozenset(self._spare.of(cluster).values())
+        return moves.check_migration(cluster, request, known, closed=bool(self._settings.zone_names))
+
+    def _image_of(self, cluster: Cluster, intent: Intent) -> Image:
+        return self._backend.target(cluster, moves.one_image(cluster, intent.chosen or ()))

@@ -1,0 +1,97 @@
+"""Policies from the values of a request, such as the window "mon-fri 01:00-05:00 Europe/Berlin"."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+from shardlift.errors import UsageError, wrong_value
+from shardlift.model import Gates, OnBreach, Policy, Window
+from shardlift.model.requests import PolicyChange
+from shardlift.model.values import WrongValueError
+from shardlift.model.values.numbers import duration, number, percent
+
+_LIMITS = ("search_latency_ms", "write_latency_ms", "rejections", "heap_percent", "disk_percent")
+_GATE_WORDS = (*_LIMITS, "on_breach", "wait_timeout_s")
+_WINDOWS_MAX = 50
+_WAIT_S = Gates().wait_timeout_s
+
+
+def policy_of(canary: bool, gates: Mapping[str, object], windows: Sequence[str]) -> Policy:
+    """Make a policy from JSON values. Raises UsageError that names the field and its value."""
+    if len(windows) > _WINDOWS_MAX:
+        raise UsageError(
+            f"at most {_WINDOWS_MAX} windows", field="window", value=len(windows), remedy="join some of them"
+        )
+    return Policy(
+        canary=canary, gates=_gates(gates) if gates else None, windows=tuple(_window(text) for text in windows)
+    )
+
+
+def changed_policy(before: Policy, change: PolicyChange) -> Policy:
+    """Return the policy with this change. Raises UsageError as `policy_of` does."""
+    asked = policy_of(before.canary, change.gates or {}, change.windows or ())
+    after = before if change.canary is None else replace(before, canary=change.canary)
+    after = after if change.gates is None else replace(after, gates=asked.gates)
+    return after if change.windows is None else replace(after, windows=asked.windows)
+
+
+def _window(text: str) -> Window:
+    try:
+        return Window.parse(text)
+    except WrongValueError as error:
+        raise UsageError(
+            f"this is not a maintenance window: {error.problem}", field="window", value=text, remedy=error.remedy
+        ) from None
+
+
+def _gates(named: Mapping[str, object]) -> Gates:
+    for name in named:
+        if name not in _GATE_WORDS:
+            raise UsageError(f"no gate {name!r}", field="gate", value=name, remedy=_gate_remedy())
+    numbers = {name: _number(name, value) for name, value in named.items() if name != "on_breach"}
+    if not numbers.keys() & {*_LIMITS}:
+        raise UsageError(
+            "no gate has a limit", field="gate", value=", ".join(named), remedy=f"set one of: {', '.join(_LIMITS)}"
+        )
+    rejections = numbers.get("rejections")
+    return Gates(
+        search_latency_ms=numbers.get("search_latency_ms"),
+        write_latency_ms=numbers.get("write_latency_ms"),
+        rejections=None if rejections is None else int(rejections),
+        heap_percent=numbers.get("heap_percent"),
+        disk_percent=numbers.get("disk_percent"),
+        on_breach=_on_breach(named.get("on_breach", OnBreach.WAIT)),
+        wait_timeout_s=numbers.get("wait_timeout_s", _WAIT_S),
+    )
+
+
+def _number(name: str, value: object) -> float:
+    """Read a limit in the unit that its name has."""
+    try:
+        if name.endswith("_percent"):
+            return percent(value)
+        limit = number(value) if name == "rejections" else duration(value, name.rpartition("_")[2])
+    except WrongValueError as error:
+        raise wrong_value(error, name, value) from None
+    if limit < 0 or (name == "rejections" and limit != math.floor(limit)):
+        wanted = "a whole number" if name == "rejections" else "a number"
+        raise UsageError(f"{name} cannot be {value}", field=name, value=value, remedy=f"give {wanted}, 0 or more")
+    return limit
+
+
+def _on_breach(value: object) -> OnBreach:
+    try:
+        return OnBreach(str(value))
+    except ValueError:
+        raise UsageError(
+            "there is no such reaction to a closed gate",
+            field="on_breach",
+            value=value,
+            remedy=f"choose one of: {', '.join(OnBreach)}",
+        ) from None
+
+
+def _gate_remedy() -> str:
+    return f"choose from: {', '.join(_GATE_WORDS)}"

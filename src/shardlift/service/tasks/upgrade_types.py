@@ -1,0 +1,101 @@
+"""Which upgrades a cluster accepts: the three upgrade types of CSS with their images, and who works on the hosts.
+
+The list of target images and the upgrade itself ask the same functions, so an upgrade accepts what the list offers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from shardlift.errors import UsageError
+from shardlift.hosts.protocol import Driver, Hosts, Owner
+from shardlift.model import Cluster, EngineKind, Image, Policy, Strategy, Version
+from shardlift.planning.paths.versions import hop_allowed
+from shardlift.text.printed import command
+
+
+class UnreachedError(UsageError):
+    """Shardlift cannot reach the hosts, and the request names nobody who works there."""
+
+
+def upgrade_type_of(cluster: Cluster, image: Image) -> str:
+    """Return the type of an upgrade of the cluster to the image."""
+    if cluster.engine is not image.engine:
+        return "cross-engine"
+    return "same" if cluster.version == image.version else "cross"
+
+
+def targets(cluster: Cluster, upgrade_type: str, images: Sequence[Image]) -> tuple[Image, ...]:
+    """Return the images that an upgrade of this type accepts, in the order of `images`, which is the catalogue."""
+    releases = _releases(cluster, images)
+    return tuple(
+        image
+        for image in images
+        if upgrade_type_of(cluster, image) == upgrade_type
+        and any(node.image_id != image.id for node in cluster.nodes)
+        and (upgrade_type != "same" or _is_newer(image, cluster, images))
+        and all(hop_allowed(*release, image.engine, image.version) is None for release in releases)
+    )
+
+
+def require_type(cluster: Cluster, image: Image, upgrade_type: str, images: Sequence[Image]) -> None:
+    """Raise UsageError unless the upgrade is of this type. `same` also needs a newer image than the present one.
+
+    Otherwise a program that installs the first image of `same` every week would go back and forth between two.
+    """
+    actual = upgrade_type_of(cluster, image)
+    if actual != upgrade_type:
+        raise UsageError(
+            f"an upgrade from {cluster.engine}:{cluster.version} to {image.reference} has the type {actual}, not "
+            f"{upgrade_type}",
+            field="upgrade_type",
+            value=upgrade_type,
+            remedy=f"send {actual}, or choose an image that the list for {upgrade_type} shows",
+        )
+    if upgrade_type == "same" and not _is_newer(image, cluster, images):
+        raise UsageError(
+            f"the image {image.display_name} is not newer than the one that cluster {cluster.name} runs",
+            field="target_image_id",
+            value=image.id,
+            remedy="choose an image that the list for same shows, or run "
+            f"`{command('shardlift upgrade {} --to {}', cluster.name, image.display_name)}`, which accepts older "
+            "images of the same version",
+        )
+
+
+def _is_newer(image: Image, cluster: Cluster, images: Sequence[Image]) -> bool:
+    """Of two images of one version, the newer one comes first in the catalogue. One that has left it is the oldest."""
+    order = [one.id for one in images]
+    return cluster.image_id not in order or order.index(image.id) < order.index(cluster.image_id)
+
+
+def _releases(cluster: Cluster, images: Sequence[Image]) -> set[tuple[EngineKind, Version]]:
+    """Return the releases that the nodes run: two of them after an upgrade that ended half done."""
+    known = {image.id: (image.engine, image.version) for image in images}
+    return {known.get(node.image_id, (cluster.engine, cluster.version)) for node in cluster.nodes}
+
+
+def require_hands(cluster: Cluster, hosts: Hosts, policy: Policy, strategy: Strategy) -> None:
+    """Raise UsageError unless the request says who works on the hosts, if Shardlift cannot."""
+    if not isinstance(hosts, Driver) and not policy.operated:
+        raise UnreachedError(
+            f"Shardlift cannot reach the hosts of {cluster.name}",
+            field="cluster",
+            value=cluster.name,
+            remedy="add --by-hand to run the commands there yourself, or --host-command with your program; or let "
+            f"Shardlift work there: `{command('shardlift cluster adopt {} URL --ssh USER@', cluster.name)}`",
+        )
+    if not isinstance(hosts, Owner) and strategy is Strategy.SURGE:
+        raise UsageError(
+            f"Shardlift cannot add nodes to {cluster.name}, because it has only adopted this cluster",
+            field="strategy",
+            value=str(Strategy.SURGE),
+            remedy="choose another strategy",
+        )
+    if isinstance(hosts, Owner) and (policy.host_command or (policy.by_hand and not hosts.by_hand)):
+        raise UsageError(
+            f"Shardlift itself works on the hosts of {cluster.name}",
+            field="cluster",
+            value=cluster.name,
+            remedy="leave out --by-hand and --host-command; they are for adopted clusters",
+        )

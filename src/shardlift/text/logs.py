@@ -1,0 +1,61 @@
+"""Logs go to standard error, one line per event, so that `--json` on standard output stays one document."""
+
+from __future__ import annotations
+
+import io
+import logging
+import sys
+from collections.abc import MutableMapping
+from typing import Any, TextIO
+
+import structlog
+from structlog.typing import ExcInfo
+
+from shardlift.text.printed import printable
+
+
+def configure_logs(*, as_json: bool = False) -> None:
+    """Set up the logs of this process. Call it once, before anything logs.
+
+    `as_json`: each line is a JSON document. docs/monitoring.md describes its fields.
+    """
+    # Plain tracebacks. The default ones print local variables, which may be secrets.
+    in_json = (structlog.processors.format_exc_info, structlog.processors.JSONRenderer(default=str))
+    in_words = (_printable, structlog.dev.ConsoleRenderer(colors=sys.stderr.isatty(), exception_formatter=_traceback))
+    structlog.configure(
+        processors=[
+            structlog.contextvars.merge_contextvars,
+            structlog.processors.add_log_level,
+            structlog.processors.TimeStamper(fmt="iso", utc=True),
+            *(in_json if as_json else in_words),
+        ],
+        wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),
+        # Look up stderr for each line, because `--watch` replaces it while it shows the progress.
+        logger_factory=lambda *_: structlog.PrintLogger(sys.stderr),
+    )
+    logging.basicConfig(handlers=[_FromLibraries()])
+
+
+def _printable(_logger: object, _method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
+    """Let a terminal only draw the values, because others choose names."""
+    return {key: printable(value) if isinstance(value, str) else value for key, value in event.items()}
+
+
+def _traceback(file: TextIO, error: ExcInfo) -> None:
+    text = io.StringIO()
+    structlog.dev.plain_traceback(text, error)
+    file.write("\n".join(map(printable, text.getvalue().split("\n"))))
+
+
+class _FromLibraries(logging.Handler):
+    """Adds the warnings and errors of libraries to our logs."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        log = structlog.get_logger()
+        write = log.error if record.levelno >= logging.ERROR else log.warning
+        write(record.getMessage(), library=record.name, exc_info=record.exc_info)
+
+
+def only_warnings() -> None:
+    """Log warnings and errors only, because the command itself reports everything else."""
+    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.WARNING))

@@ -1,0 +1,94 @@
+"""Records the course of each running task, for the plots of the page and for its report.
+
+The level before a task must be known when it begins. So a server also reads idle clusters, once a minute.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import timedelta
+
+import structlog
+
+from shardlift.errors import NotFoundError, ShardliftError
+from shardlift.hosts.kinds import kind_of
+from shardlift.model import Cluster, ClusterStatus, Task
+from shardlift.model.course import STEP_S, Course, Point, Served
+from shardlift.planning.estimates.bytes_moved import bytes_moved
+from shardlift.store.courses import course_of, write_courses
+from shardlift.store.store import Store
+from shardlift.system.clock import Clock
+from shardlift.watching.monitor import OLD_S, Monitor, Reading
+
+_AT_THE_BEGINNING = timedelta(seconds=2 * STEP_S)
+
+_log = structlog.get_logger(__name__)
+
+
+class Recorder:
+    """One for each site, in one process at a time."""
+
+    def __init__(self, store: Store, monitor: Monitor, clock: Clock, site: str | None = None) -> None:
+        self._store = store
+        self._monitor = monitor
+        self._clock = clock
+        self._site = site
+        self._clusters: dict[str, Cluster] = {}
+        self._known: dict[str, tuple[Course, Reading]] = {}
+        self._watched_s = -OLD_S
+        self._since = clock.now()
+
+    async def run(self) -> None:
+        """Record until cancelled."""
+        while True:  # the loop of the process, as the runner's
+            try:
+                await self.look()
+            except ShardliftError as error:
+                _log.warning("courses not recorded", error=error.message)
+            except Exception:  # noqa: BLE001  (a plot must not end the work beside it, such as the start of a hop)
+                _log.exception("courses not recorded")
+            await self._clock.sleep(STEP_S - (self._clock.now().timestamp() - 1) % STEP_S)  # once in each step
+
+    async def look(self) -> None:
+        """Add a point to each task that runs, or has ended since the last look."""
+        if self._clock.elapsed_s() >= self._watched_s + OLD_S - STEP_S / 2:
+            await self._watch()
+        since, self._since = self._since, self._clock.now()
+        begun = [task for task in await self._store.recent_tasks(since) if task.begun_at is not None]
+        found = await asyncio.gather(*map(self._with_point, begun))
+        self._known = {task.id: one for task, one in zip(begun, found, strict=True) if one is not None}
+        if self._known:
+            await write_courses(self._store.database, {name: course for name, (course, _) in self._known.items()})
+
+    async def _watch(self) -> None:
+        self._watched_s = self._clock.elapsed_s()
+        _, clusters = await self._store.clusters(None)
+        self._clusters = {one.id: one for one in clusters}
+        for one in clusters:
+            if self._is_mine(one) and one.status is ClusterStatus.AVAILABLE and kind_of(one.driver).real:
+                await self._monitor.read(one, fresh_s=OLD_S / 2, patience_s=0)
+
+    def _is_mine(self, cluster: Cluster) -> bool:
+        return self._site in {None, cluster.site}
+
+    async def _with_point(self, task: Task) -> tuple[Course, Reading] | None:
+        try:
+            cluster = self._clusters.get(task.cluster_id) or await self._store.cluster(task.cluster_id)
+        except NotFoundError:
+            return None
+        if not self._is_mine(cluster):
+            return None
+        now = self._clock.now()
+        seen = await self._monitor.read(cluster, fresh_s=STEP_S / 3) if kind_of(cluster.driver).real else Reading(now)
+        course, last = self._known.get(task.id) or (await course_of(self._store.database, task.id), Reading(now))
+        load = None if last.health is None or seen.health is None else Served.between(last.nodes, seen.nodes, last.at)
+        if not course.points:
+            assert task.begun_at is not None, "only such tasks have a course"
+            in_time = now - task.begun_at <= _AT_THE_BEGINNING
+            course, load = Course(self._before(task, seen if in_time else None)), seen.load if in_time else None
+        return course.with_point(Point(min(now, task.ended_at or now), load, bytes_moved(task))), seen
+
+    def _before(self, task: Task, first: Reading | None) -> Served | None:
+        """Return the level before the task, or else the means since the nodes started, by a `first` reading."""
+        level = self._monitor.level(task.cluster_id, task.begun_at or task.created_at)
+        return Served.between((), first.nodes) if level is None and first is not None and first.nodes else level

@@ -1,0 +1,145 @@
+"""How clusters are now: health, nodes, and how fast they answer. However many look, a cluster has little work."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
+from typing import Any, TypeVar
+
+import structlog
+
+from shardlift.errors import ShardliftError
+from shardlift.execution.backend import Backend
+from shardlift.model import Cluster, Health, HealthSeen, NodeSeen, ShardCopy
+from shardlift.model.course import STEP_S, Served
+from shardlift.system.clock import Clock
+
+T = TypeVar("T")
+
+FRESH_S, OLD_S = 10.0, 60.0
+_PATIENCE_S = 2.0  # a page does not wait longer for a cluster
+_ANSWER_S = 25.0  # a cluster that takes longer counts as silent
+_REST = 9  # for each second of reading, this many pass before the next one
+_AT_ONCE = 100
+_KEPT_S = 2 * OLD_S
+_LEVEL = timedelta(minutes=10)
+_SPANS_MAX = 120
+
+_log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """A cluster at one moment. Without `health`, `problem` says why it has not answered `since` then.
+
+    Without both, Shardlift is still asking. `load`: of the last 15 seconds or more. `lost`: of each index, the shards
+    without a copy that serves; only for a red cluster. `earlier`: without `health`, the nodes of the last answer.
+    """
+
+    at: datetime
+    health: HealthSeen | None = None
+    nodes: tuple[NodeSeen, ...] = ()
+    problem: str = ""
+    since: datetime | None = None
+    load: Served | None = None
+    lost: Mapping[str, int] = field(default_factory=dict)
+    earlier: tuple[NodeSeen, ...] = ()
+
+
+@dataclass(slots=True)
+class _Kept:
+    """The newest answer to a question, when it was asked, the time of the next one, and the one that is under way."""
+
+    value: Any = None
+    asked_s: float = -math.inf
+    rest_s: float = 0.0
+    work: asyncio.Task[None] | None = None
+
+
+class Monitor:
+    """Reads clusters for all people who look at them, and for the courses of tasks."""
+
+    def __init__(self, backend: Backend, clock: Clock) -> None:
+        self._backend = backend
+        self._clock = clock
+        self._kept: dict[object, _Kept] = {}
+        self._spans: dict[str, deque[tuple[datetime, Served]]] = {}
+        self._forgot_s = clock.elapsed_s()
+        self._turns = asyncio.Semaphore(_AT_ONCE)
+
+    async def read(self, cluster: Cluster, *, fresh_s: float = FRESH_S, patience_s: float = _PATIENCE_S) -> Reading:
+        """Return a reading that is about `fresh_s` old. An answer that is a minute old does not count any more."""
+        found = await self.kept(cluster.id, lambda last: self._look(cluster, last), fresh_s, patience_s)
+        return found or Reading(self._clock.now())
+
+    def level(self, cluster_id: str, until: datetime) -> Served | None:
+        """Return the load of the ten minutes up to then, as far as this process has seen them."""
+        loads = [load for at, load in self._spans.get(cluster_id) or () if until - _LEVEL < at <= until]
+        return sum(loads, Served()) if loads else None
+
+    async def kept(
+        self, key: object, ask: Callable[[T | None], Awaitable[T]], fresh_s: float, patience_s: float = _PATIENCE_S
+    ) -> T | None:
+        """Return the answer of `ask`, which gets its own last one. None while there is no current answer.
+
+        All callers with this key share it for `fresh_s`, and for longer if it takes long.
+        """
+        self._forget()
+        kept = self._kept.setdefault(key, _Kept())
+        if kept.work is None and self._clock.elapsed_s() >= kept.asked_s + max(fresh_s, kept.rest_s):
+            kept.work = asyncio.create_task(self._ask(kept, ask))
+        if kept.work is not None:
+            await asyncio.wait({kept.work}, timeout=patience_s)
+        found: T | None = kept.value
+        return found if self._clock.elapsed_s() - kept.asked_s <= max(OLD_S, 2 * fresh_s) else None
+
+    def _forget(self) -> None:
+        """Now and then, forget what nobody has asked for a while."""
+        now_s = self._clock.elapsed_s()
+        if now_s > self._forgot_s + OLD_S:
+            self._kept = {key: one for key, one in self._kept.items() if one.work or now_s - one.asked_s < _KEPT_S}
+            self._spans = {key: spans for key, spans in self._spans.items() if key in self._kept}
+            self._forgot_s = now_s
+
+    async def _ask(self, kept: _Kept, ask: Callable[[Any], Awaitable[object]]) -> None:
+        async with self._turns:
+            begun_s = self._clock.elapsed_s()
+            try:
+                kept.value = await ask(kept.value)
+            except ShardliftError:
+                kept.value = None
+            except Exception:  # noqa: BLE001  (nobody awaits this task)
+                kept.value = None
+                _log.exception("cluster_not_read")
+            finally:
+                rest_s = (1 + _REST) * (self._clock.elapsed_s() - begun_s)
+                kept.asked_s, kept.rest_s, kept.work = begun_s, min(rest_s, OLD_S / 2), None
+
+    async def _look(self, cluster: Cluster, last: Reading | None) -> Reading:
+        at = self._clock.now()
+        try:
+            async with asyncio.timeout(_ANSWER_S), self._backend.engine(cluster) as engine:
+                health, nodes = await engine.health(), await engine.nodes_with_load()
+                lost = _lost(await engine.shards()) if health.status is Health.RED else {}
+        except (ShardliftError, TimeoutError) as error:
+            problem = error.message if isinstance(error, ShardliftError) else f"no answer within {_ANSWER_S:.0f} s"
+            last = last or Reading(at)
+            return Reading(at, problem=problem, since=last.since or at, earlier=last.nodes or last.earlier)
+        reading = Reading(at, health, nodes, lost=lost)
+        if last is None or last.health is None:
+            return reading
+        spans = self._spans.setdefault(cluster.id, deque(maxlen=_SPANS_MAX))
+        spans.append((at, Served.between(last.nodes, nodes, last.at)))
+        recent = (load for end, load in spans if (at - end).total_seconds() < STEP_S)
+        return replace(reading, load=sum(recent, Served()))
+
+
+def _lost(copies: tuple[ShardCopy, ...]) -> dict[str, int]:
+    lost: dict[str, int] = {}
+    for index, _ in sorted({copy.group for copy in copies} - {copy.group for copy in copies if copy.serving}):
+        lost[index] = lost.get(index, 0) + 1
+    return lost

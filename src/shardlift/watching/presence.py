@@ -1,0 +1,125 @@
+"""Which nodes are in a cluster now, for clients that poll. However often they ask, the cluster has little work."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+
+from shardlift.engine.protocol import Engine
+from shardlift.errors import EngineError, ShardliftError
+from shardlift.execution.backend import Backend
+from shardlift.hosts.at_once import on_each
+from shardlift.hosts.kinds import kind_of
+from shardlift.model import Cluster, ClusterStatus, Node, NodeSeen, SubStep, Task
+from shardlift.system.cache import Cache
+from shardlift.system.clock import Clock
+
+_FRESH_S = 1.0
+_REST, _REST_MAX_S = 20, 10.0  # for each second of reading, this many pass before the next one
+_DISKS_S = 60.0
+_PATIENCE_S = 8.0  # an election takes less, and clients wait longer
+_CLUSTERS_KEPT = 2000
+_TURNS = (SubStep.NODE_SHUTDOWN, SubStep.CLUSTER_REJOIN)
+
+
+@dataclass(frozen=True, slots=True)
+class Presence:
+    """A cluster at one moment. `there`: the nodes that work; None if this process cannot look.
+
+    `problem`: why the cluster does not answer. Then `there` has the nodes that answer by themselves, and `members` is
+    empty. `disk_bytes`: by node, also for one that has left since this process saw it.
+    """
+
+    there: frozenset[str] | None = None
+    members: tuple[NodeSeen, ...] = ()
+    problem: str = ""
+    disk_bytes: Mapping[str, int] = field(default_factory=dict)
+
+
+@dataclass(slots=True)
+class _Known:
+    """The last look at a cluster. It counts until `until_s`, and while its task is at this `stage`."""
+
+    presence: Presence = field(default_factory=Presence)
+    stage: object = None
+    until_s: float = 0.0
+    disks_until_s: float = 0.0
+    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+
+class Presences:
+    """Looks at clusters for all clients of this process."""
+
+    def __init__(self, backend: Backend, clock: Clock) -> None:
+        self._backend = backend
+        self._clock = clock
+        self._known: Cache[str, _Known] = Cache(_CLUSTERS_KEPT)
+
+    async def of(self, cluster: Cluster, task: Task | None) -> Presence:
+        """Return a look that is a moment old, and never older than the last stop or return in `task`, its newest."""
+        if cluster.status is not ClusterStatus.AVAILABLE:
+            return Presence()
+        known = self._known.get(cluster.id)
+        if known is None:
+            self._known.put(cluster.id, known := _Known())
+        stage = _stage(task)
+        async with known.turn:
+            begun_s = self._clock.elapsed_s()
+            if known.stage != stage or begun_s >= known.until_s or not kind_of(cluster.driver).real:
+                known.presence = await self._look(cluster, known)
+                now_s = self._clock.elapsed_s()
+                known.stage, known.until_s = stage, now_s + min(max(_REST * (now_s - begun_s), _FRESH_S), _REST_MAX_S)
+            return known.presence
+
+    async def _look(self, cluster: Cluster, known: _Known) -> Presence:
+        try:
+            engine = self._backend.engine(cluster)
+        except ShardliftError:  # its nodes run on another machine
+            return Presence()
+        async with engine:
+            try:
+                async with asyncio.timeout(_PATIENCE_S):
+                    members = await engine.nodes()
+            except (EngineError, TimeoutError) as error:
+                problem = error.message if isinstance(error, EngineError) else f"no answer within {_PATIENCE_S:.0f} s"
+                return replace(known.presence, there=await _answering(engine, cluster), members=(), problem=problem)
+            names, disks = frozenset(one.name for one in members), dict(known.presence.disk_bytes)
+            arrived = names - {one.name for one in known.presence.members}
+            if arrived or self._clock.elapsed_s() >= known.disks_until_s:
+                disks |= _sizes(members) or await _disk_bytes(engine)  # only the simulator has them at once
+                known.disks_until_s = self._clock.elapsed_s() + _DISKS_S
+        return Presence(names, members, disk_bytes=disks)
+
+
+def _sizes(members: tuple[NodeSeen, ...]) -> dict[str, int]:
+    return {one.name: one.disk_total_bytes for one in members if one.disk_total_bytes}
+
+
+async def _disk_bytes(engine: Engine) -> dict[str, int]:
+    with suppress(EngineError, TimeoutError):
+        async with asyncio.timeout(_PATIENCE_S):
+            return _sizes(await engine.nodes_with_load())
+    return {}
+
+
+async def _answering(engine: Engine, cluster: Cluster) -> frozenset[str]:
+    """Return the nodes that answer by themselves in time."""
+    there = set[str]()
+
+    async def ask(node: Node) -> None:
+        if await engine.answers(node.name):
+            there.add(node.name)
+
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_PATIENCE_S):
+            await on_each(cluster.nodes, ask)
+    return frozenset(there)
+
+
+def _stage(task: Task | None) -> object:
+    """Return a value that changes when the task begins or ends, and when a node has stopped or is back."""
+    if task is None:
+        return None
+    return task.id, task.status, sum(row.order in _TURNS for row in task.succeeded)

@@ -1,0 +1,1 @@
+"""The check before a task: an observation of the cluster and its hosts, and the rules."""

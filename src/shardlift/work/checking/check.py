@@ -1,0 +1,131 @@
+"""The check before a task: an observation, the rules, the dry run, and the engine's answer to the first moves."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+from dataclasses import replace
+
+from shardlift.engine.protocol import Engine
+from shardlift.errors import BusyError, EngineError, RefusedError
+from shardlift.execution.backend import Backend
+from shardlift.hosts.protocol import Owner
+from shardlift.model import Cluster, Finding, Forecast, Image, Observation, Severity, TaskKind
+from shardlift.model.requests import Intent
+from shardlift.planning.advice.blocked_copies import not_asked_finding, refused_findings
+from shardlift.planning.paths.versions import breaking_changes
+from shardlift.planning.plan.dry_run import plan_and_forecast
+from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.planning.snapshots import last_snapshots
+from shardlift.store.store import require_free
+from shardlift.system.clock import Clock
+from shardlift.work.checking.host_reports import host_reports
+from shardlift.work.checking.move_check import foreseen, surveyed
+from shardlift.work.checking.observation import observe
+from shardlift.work.checking.reports import CheckReport, FileChange
+from shardlift.work.checking.threads import in_thread_if_large
+
+CLUSTER_FREE = "cluster_free"
+
+
+def require_checkable(cluster: Cluster) -> None:
+    """Raise BusyError with a finding during a task, because the rules would blame others for its settings."""
+    try:
+        require_free(cluster)
+    except BusyError as error:
+        reason = "Shardlift works on the cluster, and checks it only afterwards"
+        error.findings = (
+            Finding(CLUSTER_FREE, Severity.BLOCK, cluster.name, reason, error.message, error.remedy or ""),
+        )
+        raise
+
+
+async def check_intent(backend: Backend, clock: Clock, cluster: Cluster, image: Image, intent: Intent) -> CheckReport:
+    """Check what a request intends. Changes nothing. Raises RefusedError if the cluster does not answer."""
+    return (await check_rules(backend, clock, cluster, image, intent))[0]
+
+
+async def check_rules(
+    backend: Backend, clock: Clock, cluster: Cluster, image: Image, intent: Intent
+) -> tuple[CheckReport, RuleInput]:
+    """Return what `check_intent` returns, and the rule input."""
+    async with backend.engine(cluster) as engine:
+        # Of other clusters, only the engine can read certificates with a password.
+        readiness = intent.kind is TaskKind.UPGRADING or not isinstance(backend.hosts(cluster), Owner)
+        seen = await _seen(engine, cluster, backend.clock(cluster, clock), readiness=readiness)
+        rule_input = await _rule_input(seen, backend, cluster, image, intent)
+        plan, forecast, findings = await in_thread_if_large(rule_input.seen, plan_and_forecast, rule_input)
+        if plan is not None:
+            plan = replace(plan, zones=intent.zones)
+        if plan is not None and forecast is not None:
+            findings += await _refused_moves(engine, rule_input, forecast)
+    moves = await foreseen(backend.hosts(cluster), rule_input, intent, plan)
+    findings += moves.findings
+    if any(finding.severity is Severity.BLOCK for finding in findings):
+        plan = None
+    diffs = {name: host.rehearsal.diffs for name, host in rule_input.hosts.items() if host.rehearsal is not None}
+    hosts = rule_input.new_hosts
+    changes = tuple(FileChange((name,), diff, hosts[name].name) for name, new in moves.arriving.items() for diff in new)
+    changes, saved = changes + _file_changes({**diffs, **moves.staying}), last_snapshots(rule_input.seen)
+    running = {(node.engine, node.version) for node in rule_input.seen.nodes}
+    report = CheckReport(
+        cluster.id, image.id, rule_input.strategy, findings, plan, forecast, changes, saved,
+        breaking_changes(running, image),
+    )  # fmt: skip
+    return report, rule_input
+
+
+def _file_changes(diffs: Mapping[str, tuple[str, ...]]) -> tuple[FileChange, ...]:
+    nodes = defaultdict[str, list[str]](list)
+    for name, of_node in diffs.items():
+        for diff in of_node:
+            nodes[diff].append(name)
+    return tuple(FileChange(tuple(names), diff) for diff, names in nodes.items())
+
+
+async def _seen(engine: Engine, cluster: Cluster, clock: Clock, *, readiness: bool) -> Observation:
+    try:
+        return await observe(engine, clock, readiness=readiness)
+    except EngineError as error:
+        raise RefusedError(
+            f"cluster {cluster.name} does not answer: {error.message}", remedy="start its nodes, then try again"
+        ) from error
+
+
+async def _rule_input(seen: Observation, backend: Backend, cluster: Cluster, image: Image, intent: Intent) -> RuleInput:
+    driver = backend.hosts(cluster)
+    new_hosts = await surveyed(driver, cluster, seen, intent)
+    return RuleInput(
+        seen=seen,
+        cluster=cluster,
+        image=image,
+        strategy=intent.strategy,
+        image_plugins=await driver.image_plugins(image),
+        java_problem=await driver.java_problem(image),
+        backup_check=intent.backup_check,
+        load_check=intent.load_check,
+        canary=intent.policy.canary,
+        kind=intent.kind,
+        chosen=intent.chosen,
+        to_zones=intent.to_zones,
+        unsaved=intent.unsaved,
+        spreads=intent.zones is not None and intent.zones.spreads,
+        batch_size=intent.batch_size,
+        operated=intent.policy.operated or not isinstance(driver, Owner),
+        hosts=await host_reports(driver, cluster, image, intent),
+        reboots=intent.policy.reboot,
+        new_hosts=new_hosts,
+    )
+
+
+async def _refused_moves(engine: Engine, rule_input: RuleInput, forecast: Forecast) -> tuple[Finding, ...]:
+    """Ask the engine, in a dry run of its own, whether it accepts the planned moves off the first drained node.
+
+    The engine cannot judge the moves off later nodes, because they start from a state that does not exist yet.
+    """
+    if not forecast.first_moves:
+        return ()
+    try:
+        return refused_findings(rule_input, await engine.try_moves(forecast.first_moves))
+    except EngineError as error:
+        return (not_asked_finding(rule_input, error.message),)

@@ -1,0 +1,267 @@
+"""Builds one index after the other again, so that a newer version can open it.
+
+The state is in the cluster, so any process can continue after a crash:
+
+1. Shardlift creates the new index. Its mapping says which old index it replaces.
+2. It blocks writes to the old index, and lets the engine copy the documents.
+3. Once both have the same number of documents, one request deletes the old index and gives its name to the new one.
+
+A new index whose old one has no write block may lack newer documents, so Shardlift deletes it and begins again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+import structlog
+
+from shardlift.engine.protocol import Engine, Indices
+from shardlift.errors import EngineError, FencedError, RefusedError, ShardliftError
+from shardlift.model import WRITE_BLOCK, Gates, IndexBody, NodeSeen, Rebuild
+from shardlift.planning.estimates.recovery_rate import judge_load
+from shardlift.planning.paths.reindexing import (
+    RATE_FIRST,
+    late_settings,
+    mark_of,
+    new_aliases,
+    new_body,
+    next_rate,
+    replaces,
+    rollover_alias,
+)
+from shardlift.planning.rules.rule_input import put_index
+from shardlift.system.clock import Clock
+from shardlift.text.printed import request
+
+T = TypeVar("T")
+Report = Callable[[int, int], None]
+
+_log = structlog.get_logger(__name__)
+
+_LOOK_S = 2.0
+_LOAD_LOOKS = 5  # looks between two readings of the load
+_TRIES = 3
+_PATIENCE_S = 120.0  # for a cluster that does not answer for a while
+_REPLICAS_S = 1800.0
+_SNAPSHOT_S = 7200.0
+
+
+class Reindexing:
+    """Builds indices again. `check` raises FencedError once this process may not act on the cluster any more.
+
+    `report` receives how many documents of the present index are copied, and how many it has.
+    """
+
+    def __init__(self, engine: Engine, clock: Clock, check: Callable[[], None], report: Report) -> None:
+        self._engine = engine
+        self._clock = clock
+        self._check = check
+        self._report = report
+        self._rate = RATE_FIRST
+        self._nodes: tuple[NodeSeen, ...] = ()
+
+    @property
+    def _act(self) -> Indices:
+        """The calls that change something."""
+        self._check()
+        return self._engine.indices
+
+    async def rebuild(self, wanted: Rebuild) -> None:
+        """Build the index again, or continue where an earlier process was killed. Does nothing if it is done.
+
+        After a failure or a cancellation, the old index is as before, and the new one is gone.
+        """
+        old = await self._patiently(lambda: self._engine.indices.read(wanted.index))
+        if old is None:
+            return
+        if wanted.new is None:
+            await self._act.delete(old.name)
+            return
+        new = await self._begun(old, wanted.new)
+        if new is not None and new.data_stream is not None and old.data_stream is None:
+            await self._act.delete(old.name)  # the process was killed between the last two steps
+            return
+        blocked = old.blocked if new is None else bool(mark_of(new).get("blocked"))  # by a person, before we began
+        try:
+            if new is None:
+                await self._create(old, wanted.new)
+            await self._exchange(old, wanted.new, blocked=blocked)
+        except FencedError:
+            raise  # another process continues
+        except (ShardliftError, asyncio.CancelledError) as error:
+            left = await asyncio.shield(self._undo(old.name, wanted.new, blocked=blocked))
+            if left is None or isinstance(error, asyncio.CancelledError):
+                raise
+            raise ShardliftError(f"{error.message}; {left.message}", remedy=left.remedy) from error
+
+    async def _begun(self, old: IndexBody, name: str) -> IndexBody | None:
+        """Return the new index that an earlier process has made, if it can be used. Deletes one that cannot."""
+        new = await self._engine.indices.read(name)
+        if new is None:
+            return None
+        if not replaces(new, old):
+            raise RefusedError(
+                f"the new index of {old.name} needs the name {name}, but another index has it",
+                remedy=f"{request('DELETE {}', name)} if nobody needs it, then try again",
+            )
+        if new.data_stream is None and not old.blocked:
+            await self._remove(name)
+            return None
+        return new
+
+    async def _create(self, old: IndexBody, new: str) -> None:
+        # Clients go on in an index of the engine's own. If its name followed from ours, it would fit no template.
+        name = rollover_alias(old)
+        if old.data_stream is not None and await self._engine.indices.write_index(old.data_stream) == old.name:
+            name = old.data_stream
+        if name is not None:
+            await self._patiently(lambda: self._act.rollover(name, old.name))
+        await self._act.create(new_body(old, new))
+
+    async def _exchange(self, old: IndexBody, new: str, *, blocked: bool) -> None:
+        """Fill the new index, and let it replace the old one. `blocked`: nobody may write to the new one either."""
+        # Also after a crash, or if a person has set the block: earlier writes may still be under way.
+        await self._patiently(lambda: self._act.block_writes(old.name))
+        await self._fill(old.name, new)
+        await self._replicated(old.name, new)
+        rolled_over_ms = await self._patiently(lambda: self._engine.indices.rolled_over_ms(old.name))
+        settings = late_settings(old, blocked=blocked, rolled_over_ms=rolled_over_ms)
+        if settings:
+            await self._act.put_settings(new, settings)
+        now = await self._patiently(lambda: self._engine.indices.read(old.name))
+        if now is None or not now.blocked:
+            raise ShardliftError(
+                f"another client removed the write block of {old.name}, so its new index may lack documents",
+                remedy="leave the index alone until its new one is complete, and try again",
+            )
+        await self._take_over(old, new)
+        if old.data_stream is not None:
+            await self._act.delete(old.name)
+        _log.info("index rebuilt", index=old.name, new=new)
+
+    async def _take_over(self, old: IndexBody, new: str) -> None:
+        """Let the new index replace the old one. While a snapshot reads the old one, the engine refuses that."""
+        end_s = self._clock.elapsed_s() + _SNAPSHOT_S
+        while True:  # ends by the clock
+            try:
+                if old.data_stream is None:
+                    # Others may have changed the aliases while the documents were copied.
+                    now = await self._engine.indices.read(old.name)
+                    await self._act.replace(old.name, new, new_aliases(now or old))
+                else:
+                    await self._act.replace_in_stream(old.data_stream, old.name, new)
+            except EngineError as error:
+                if await self._replaced(old, new):
+                    return
+                if "snapshot_in_progress" not in error.message or self._clock.elapsed_s() >= end_s:
+                    raise
+                await self._clock.sleep(_LOOK_S)
+            else:
+                return
+
+    async def _replaced(self, old: IndexBody, new: str) -> bool:
+        """Return whether the engine has done the exchange. Its answer may have been lost."""
+        left = await self._patiently(lambda: self._engine.indices.read(old.name))
+        found = await self._patiently(lambda: self._engine.indices.read(new))
+        return found is not None and (left is None or (old.data_stream is not None and left.data_stream is None))
+
+    async def _fill(self, old: str, new: str) -> None:
+        """Copy documents until both indices have the same number. Nobody writes to the old one meanwhile."""
+        total = await self._patiently(lambda: self._engine.indices.count(old))
+        copied, failure = 0, ""
+        task = await self._patiently(lambda: self._engine.indices.find_reindex(new))
+        for tries in range(_TRIES + 1):
+            while task is not None:
+                failure = await self._follow(task) or failure
+                task = await self._patiently(lambda: self._engine.indices.find_reindex(new))
+            copied = await self._patiently(lambda: self._engine.indices.count(new))
+            self._report(copied, total)
+            if copied == total:
+                return
+            if tries < _TRIES:
+                task = await self._act.begin_reindex(old, new, self._rate)
+        raise ShardliftError(
+            f"the new index of {old} has {copied} documents, not {total}: {failure or 'the engine gave no reason'}",
+            remedy="repair the cause, then try again; the old index is as before",
+        )
+
+    async def _follow(self, task: str) -> str:
+        """Wait for the end of the task, and adapt its speed to the load. Return why it failed, or nothing."""
+        looks = 0
+        while True:  # the engine ends each task
+            seen = await self._patiently(lambda: self._engine.indices.reindex_task(task))
+            self._report(seen.copied, seen.total)
+            if not seen.running:
+                return seen.failure
+            if looks % _LOAD_LOOKS == 0:
+                await self._adapt(task)
+            looks += 1
+            await self._clock.sleep(_LOOK_S)
+
+    async def _adapt(self, task: str) -> None:
+        nodes = await self._patiently(self._engine.nodes_with_load)
+        seen, self._nodes = judge_load(self._nodes, nodes, Gates()), nodes
+        rate = next_rate(self._rate, seen.load)
+        if rate != self._rate:
+            _log.info("speed of reindexing", documents_per_s=rate, reason=seen.why)
+            await self._act.rethrottle(task, rate)
+            self._rate = rate
+
+    async def _replicated(self, old: str, new: str) -> None:
+        """Wait until each shard of the new index has as many started copies as that of the old one."""
+        end_s = self._clock.elapsed_s() + _REPLICAS_S
+        while True:  # ends by the clock
+            copies = Counter(copy.group for copy in await self._patiently(self._engine.shards) if copy.serving)
+            if all(copies[new, shard] >= count for (index, shard), count in copies.items() if index == old):
+                return
+            if self._clock.elapsed_s() >= end_s:
+                raise ShardliftError(
+                    f"replicas of {new} did not start within {_REPLICAS_S:.0f} s",
+                    remedy="GET _cluster/allocation/explain says why; repair the cause, then try again",
+                )
+            await self._clock.sleep(_LOOK_S)
+
+    async def _undo(self, old: str, new: str, *, blocked: bool) -> ShardliftError | None:
+        """Allow writes to the old index again, and delete the new one. Does nothing if the exchange is done.
+
+        Returns why that failed. Then the next attempt continues.
+        """
+        try:
+            body = await self._patiently(lambda: self._engine.indices.read(new))
+            left = await self._patiently(lambda: self._engine.indices.read(old))
+            if left is None or (body is not None and body.data_stream is not None):
+                return None
+            if left.blocked and not blocked:
+                await self._patiently(lambda: self._act.put_settings(old, {WRITE_BLOCK: None}))
+            if body is not None:
+                await self._remove(new)
+        except FencedError:
+            return None  # another process continues
+        except ShardliftError as error:
+            remedy = f"try again, or allow writes: {put_index(old, WRITE_BLOCK, None)}"
+            _log.error("index may refuse writes", index=old, error=error.message, remedy=remedy)
+            return ShardliftError(f"{old} may still refuse writes, because {error.message}", remedy=remedy)
+        return None
+
+    async def _remove(self, new: str) -> None:
+        """Delete an incomplete new index. A task that still copies would create it again, so that ends first."""
+        while task := await self._patiently(
+            lambda: self._engine.indices.find_reindex(new)
+        ):  # the engine ends each task
+            await self._act.cancel_reindex(task)
+            await self._clock.sleep(_LOOK_S)
+        await self._patiently(lambda: self._act.delete(new))
+
+    async def _patiently(self, ask: Callable[[], Awaitable[T]]) -> T:
+        """Repeat a call while no node answers, for two minutes. Any other error is final."""
+        end_s = self._clock.elapsed_s() + _PATIENCE_S
+        while True:  # ends by the clock
+            try:
+                return await ask()
+            except EngineError as error:
+                if not error.may_pass or self._clock.elapsed_s() >= end_s:
+                    raise
+            await self._clock.sleep(_LOOK_S)

@@ -1,0 +1,293 @@
+"""Finds clusters with unfinished work, leases each of them, and runs their tasks to the end."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+import structlog
+
+from shardlift.config.settings import Settings
+from shardlift.engine.protocol import Engine
+from shardlift.errors import DriverError, EngineError, ShardliftError, UsageError
+from shardlift.execution.backend import Backend
+from shardlift.execution.context import ClusterContext, StepFailedError
+from shardlift.execution.executor import Event, Executor, RelocatedError
+from shardlift.execution.load_balancer import ClusterLoadBalancer
+from shardlift.execution.undo_log import UndoLog
+from shardlift.model import Cluster, Task, TaskStatus, Wait, WaitKind
+from shardlift.store.encryption import Encryption, EncryptionError
+from shardlift.store.hooks import HookStore
+from shardlift.store.journal import Journal
+from shardlift.store.leases import LateRenewalError, Lease, Leases
+from shardlift.store.store import Store
+from shardlift.system.clock import Clock
+from shardlift.work.unreachable import UnreachableClusters
+
+_log = structlog.get_logger(__name__)
+# If no change in the database wakes the runner, it looks for work this often.
+_LOOK_S = 2.0
+_REST_S, _REST_MIN_S = 0.5, 0.05
+# Processes that look for work at the same moment share it in groups of this size.
+_LEASED_AT_ONCE = 20
+# How long the runner leaves a cluster alone after an error.
+_BACK_OFF_FIRST_S = 1.0
+_BACK_OFF_LAST_S = 60.0
+# How often the runner checks whether a node is up and can go back into the load balancer. A retry waits as long.
+_LEFT_OUT_REST_S = 5.0
+
+
+class _LeftOutError(ShardliftError):
+    """The tasks have ended, but a node is still out of the load balancer, or a spare node has to stay for now."""
+
+    code = "left_out"
+
+
+class Runner:
+    """Works on up to `clusters_max` clusters at once, each under its own cluster lease.
+
+    `rest_s`: the shortest time between two looks for work. `mine`: whether this runner may lease a cluster, by its id.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        leases: Leases,
+        *,
+        backend: Backend,
+        settings: Settings,
+        clock: Clock,
+        observer: Callable[[Event], None] = lambda _event: None,
+        rest_s: float = _REST_S,
+        mine: Callable[[str], bool] = lambda _cluster_id: True,
+    ) -> None:
+        self._store = store
+        self._leases = leases
+        self._backend = backend
+        self._settings = settings
+        self._clock = clock
+        self._observer = observer
+        self._rest_s = rest_s
+        self._mine = mine
+        self._drives: dict[str, asyncio.Task[None]] = {}
+        self._not_before_s: dict[str, float] = {}
+        self._back_off_s: dict[str, float] = {}
+        self._left_out: dict[str, str] = {}
+        self._unreachable = UnreachableClusters(clock)
+        self._hooks = HookStore(store.database, Encryption(settings.master_key_path))
+
+    async def run(self) -> None:
+        """Run until cancelled. Then the work on each cluster stops at its next await and returns the cluster lease."""
+        mark: int | None = None
+        try:
+            while True:  # each round waits for a change in the database, or for the time to look again
+                try:
+                    next_end_s = await self._claim_work()
+                    free_in_s = max(next_end_s - self._clock.elapsed_s(), _REST_MIN_S)
+                    # Every sub-step of every cluster changes the database. One look covers many changes.
+                    await self._clock.sleep(min(self._rest_s, free_in_s))
+                    pause_s = _LOOK_S * random.uniform(0.75, 1.25)  # noqa: S311  (jitter, no secret)
+                    free_in_s = max(next_end_s - self._clock.elapsed_s(), 0)
+                    mark = await self._store.database.wait_change(mark, min(pause_s, free_in_s))
+                except ShardliftError as error:
+                    _log.warning("the database did not answer", error=error.message)
+                    await self._clock.sleep(_LOOK_S)
+        finally:
+            for drive in self._drives.values():
+                drive.cancel()
+            await asyncio.gather(*self._drives.values(), return_exceptions=True)
+
+    async def _claim_work(self) -> float:
+        """Lease clusters that have work, and begin it. Returns the `next_end_s` of the other leases."""
+        self._drives = {cluster: drive for cluster, drive in self._drives.items() if not drive.done()}
+        work = await self._leases.work()
+        interrupted = [one for one in work.interrupted if self._may_begin(one)]
+        others = [one for one in work.others if self._may_begin(one)]
+        if self._store.database.shared:  # other processes look at the same moment, and get some too
+            random.shuffle(interrupted)
+            chosen = random.sample(range(len(others)), -(-len(others) // 2))
+            others = [others[at] for at in sorted(chosen)]
+        # Half-upgraded nodes do not wait for a free place.
+        room = max(self._settings.clusters_max - len(self._drives) - len(interrupted), 0)
+        await self._begin([*interrupted, *others[:room]])
+        return work.next_end_s
+
+    async def _begin(self, cluster_ids: list[str]) -> None:
+        """Lease the clusters, a few at once. The work on all of them begins afterwards, so that it delays no lease."""
+        leased = asyncio.Event()
+        try:
+            for first in range(0, len(cluster_ids), _LEASED_AT_ONCE):
+                for lease in await self._leases.claim_all(cluster_ids[first : first + _LEASED_AT_ONCE]):
+                    drive = self._drive(lease, leased)
+                    self._drives[lease.cluster_id] = asyncio.create_task(drive, name=f"drive {lease.cluster_id}")
+        finally:
+            leased.set()
+
+    def _may_begin(self, cluster_id: str) -> bool:
+        waits = self._clock.elapsed_s() < self._not_before_s.get(cluster_id, 0)
+        return cluster_id not in self._drives and not waits and self._mine(cluster_id)
+
+    async def finish(self) -> None:
+        """Wait until the work that can be done now is done, such as restoring what ended tasks have changed."""
+        await self._claim_work()
+        await asyncio.gather(*self._drives.values())
+
+    async def _drive(self, lease: Lease, begin: asyncio.Event) -> None:
+        """Run the cluster's unfinished tasks, restore settings that are left, and return the lease."""
+        cluster_id = lease.cluster_id
+        try:
+            await self._hold(lease, begin)
+            self._back_off_s.pop(cluster_id, None)
+            self._left_out.pop(cluster_id, None)
+        except _LeftOutError as error:
+            self._not_before_s[cluster_id] = self._clock.elapsed_s() + _LEFT_OUT_REST_S
+            if self._left_out.get(cluster_id) != error.message:
+                self._left_out[cluster_id] = error.message
+                _log.warning(
+                    "a node is still out of the load balancer, or a spare node is left",
+                    cluster=cluster_id,
+                    error=error.message,
+                )
+        except ShardliftError as error:
+            _log.warning("work on the cluster stopped, trying again later", cluster=cluster_id, error=error.message)
+            self._back_off(cluster_id)
+        except Exception:  # noqa: BLE001  (an unknown error of one cluster must not make this one busy for ever)
+            _log.exception("work on the cluster failed, trying again later", cluster=cluster_id)
+            self._back_off(cluster_id)
+
+    async def _hold(self, lease: Lease | None, begin: asyncio.Event) -> None:
+        """Work under the lease. If only a late renewal has stopped the work, take the lease again, and go on."""
+        while lease is not None:
+            try:
+                async with self._leases.kept(lease, self._settings.cluster_lease_renew_s):
+                    await begin.wait()
+                    await self._work(lease)
+            except LateRenewalError as error:
+                _log.warning("work on the cluster begins again", cluster=lease.cluster_id, error=error.message)
+                lease = await self._leases.claim(lease.cluster_id)
+            else:
+                return
+
+    def _back_off(self, cluster_id: str) -> None:
+        """Leave the cluster alone for a while. The journal says where to continue."""
+        pause_s = min(self._back_off_s.get(cluster_id, _BACK_OFF_FIRST_S), _BACK_OFF_LAST_S)
+        self._not_before_s[cluster_id] = self._clock.elapsed_s() + pause_s
+        self._back_off_s[cluster_id] = pause_s * 2
+
+    async def _work(self, lease: Lease) -> None:
+        while True:  # each node moves once
+            with suppress(RelocatedError):
+                return await self._work_at(await self._store.cluster(lease.cluster_id), lease)
+
+    async def _work_at(self, cluster: Cluster, lease: Lease) -> None:
+        """Do the work while all nodes stay at their addresses. Raises RelocatedError."""
+        journal = Journal(self._store.database, lease)
+        engine = self._backend.engine(cluster)
+        try:
+            for task in await self._store.running_tasks(cluster.id):
+                await UndoLog(journal, engine, task.id).restore_others()
+                context = await self._context(cluster, journal, engine, task)
+                _log.info("task continues", task=task.id, cluster=cluster.name, epoch=lease.epoch)
+                status = await self._execute(context, task)
+                if status is TaskStatus.RUNNING:
+                    # It waits for a person or its maintenance window. Its cluster settings stay until it ends.
+                    _log.info("task waits", task=task.id, cluster=cluster.name)
+                    return
+                _log.info("task ended", task=task.id, cluster=cluster.name, status=str(status))
+            left = await self._end_spares(cluster, journal, engine)
+            await UndoLog(journal, engine, "").restore()
+            left = *left, *await (await self._load_balancer(cluster, journal, engine, "")).restore()
+            await self._tidy_hosts(cluster, journal, engine)
+            if left:
+                raise _LeftOutError("; ".join(left))
+        finally:
+            with suppress(ShardliftError):
+                await engine.close()
+
+    async def _execute(self, context: ClusterContext, task: Task) -> TaskStatus:
+        def try_later(*, stopped: bool) -> bool:
+            return (stopped or self._store.database.shared) and self._unreachable.try_later(task, stopped=stopped)
+
+        try:
+            return await Executor(context, task, self._observer_of(context.cluster, task), try_later).run()
+        except (EngineError, DriverError, StepFailedError) as error:
+            reason = f"an answer from the cluster and its hosts: {error.message}"
+            await context.journal.waiting(task.id, Wait(WaitKind.OTHER, reason))
+            raise
+
+    async def _context(self, cluster: Cluster, journal: Journal, engine: Engine, task: Task) -> ClusterContext:
+        return ClusterContext(
+            journal=journal,
+            cluster=cluster,
+            image=self._backend.target(cluster, task.image_id),
+            engine=engine,
+            hosts=self._backend.hosts(cluster),
+            load_balancer=await self._load_balancer(cluster, journal, engine, task.id),
+            settings=self._settings,
+            clock=self._backend.clock(cluster, self._clock),
+            relocated=partial(self._backend.relocated, cluster),
+        )
+
+    async def _end_spares(self, cluster: Cluster, journal: Journal, engine: Engine) -> tuple[str, ...]:
+        """Remove the spare nodes of ended tasks. That of a failed task stays for its retry.
+
+        Return a line for each that has to stay for now.
+        """
+        for change in await UndoLog(journal, engine, "").spares():
+            task = await self._store.task(change.task_id)
+            if _may_be_retried(task):
+                continue
+            left = await Executor(await self._context(cluster, journal, engine, task), task).end_spares()
+            if left:
+                return left
+        return ()
+
+    async def _tidy_hosts(self, cluster: Cluster, journal: Journal, engine: Engine) -> None:
+        """Remove what ended tasks have left on the hosts. What the newest task left stays while it can be retried."""
+        changes = await UndoLog(journal, engine, "").on_hosts()
+        for task_id in dict.fromkeys(change.task_id for change in changes):
+            if task_id == changes[0].task_id and _may_be_retried(await self._store.task(task_id)):
+                continue
+            mine = [change for change in changes if change.task_id == task_id]
+            await self._backend.hosts(cluster).tidy(key=task_id, hosts=[change.key for change in mine if change.key])
+            for change in mine:
+                await journal.change_restored(change.id, "")
+
+    async def _load_balancer(
+        self, cluster: Cluster, journal: Journal, engine: Engine, task_id: str
+    ) -> ClusterLoadBalancer:
+        hook, client, unreadable = None, None, None
+        if cluster.traffic_hook is not None:
+            try:
+                hook = await self._hooks.read(cluster.id)
+                client = None if hook is None else self._backend.load_balancer(cluster, hook, self._settings)
+            except (EncryptionError, UsageError) as error:
+                # The runner goes on. The task fails where it needs the hook, and says why.
+                unreadable = error.message
+        return ClusterLoadBalancer(
+            cluster=cluster,
+            hook=hook,
+            client=client,
+            journal=journal,
+            engine=engine,
+            clock=self._backend.clock(cluster, self._clock),
+            task_id=task_id,
+            unreadable=unreadable,
+        )
+
+    def _observer_of(self, cluster: Cluster, task: Task) -> Callable[[Event], None]:
+        def observe(event: Event) -> None:
+            if event.what == "journaled":
+                self._unreachable.heard(task.id)
+            self._backend.on_step_event(cluster, event.what, event.node, event.order)
+            self._observer(event)
+
+        return observe
+
+
+def _may_be_retried(task: Task) -> bool:
+    """Whether the task needs what it has left. Someone may retry it as soon as it has failed."""
+    return task.status is TaskStatus.RUNNING or (task.status is TaskStatus.FAILED and not task.aborting)

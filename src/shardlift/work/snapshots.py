@@ -1,0 +1,380 @@
+"""Snapshots of clusters: taken on request and by policy, listed, and deleted.
+
+The engine says which snapshots exist. Shardlift keeps only what engines do not: descriptions, and which snapshots were
+automatic. All snapshots of a cluster go to one repository: a folder that its nodes share, or one that an adopted
+cluster has already.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import uuid
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from datetime import timedelta
+
+import structlog
+
+from shardlift.access.audit import note
+from shardlift.engine.protocol import Engine
+from shardlift.errors import BusyError, EngineError, NotFoundError, RefusedError, ShardliftError, UsageError
+from shardlift.execution.backend import Backend
+from shardlift.hosts.kinds import kind_of
+from shardlift.hosts.protocol import Owner, able
+from shardlift.model import FREQUENCIES, Cluster, Snapshot, SnapshotSeen, SnapshotSettings, SnapshotState, parse_period
+from shardlift.model.backups import REPOSITORY, Mount, own_repository
+from shardlift.model.values import listed
+from shardlift.store.leases import Lease
+from shardlift.store.snapshots import AutomaticSnapshots, Note, SnapshotStore
+from shardlift.store.store import Store, require_free
+from shardlift.system.clock import Clock
+from shardlift.text.printed import command, named
+from shardlift.text.readable import some
+
+_SNAPSHOTS_MAX = 500
+_KEEP_DAYS_MAX = 90
+_LOOK_S = 30.0
+_INDICES_MAX = 1024
+_NAME = re.compile(r"[a-z][a-z0-9_-]{3,63}")
+_PREFIX = re.compile(r"[a-z][a-z0-9_-]{0,31}")
+_DESCRIPTION = re.compile(r"[^!<>=&\"'\\]{0,256}")
+_INDICES = re.compile(r"[^\sA-Z\"\\<|>/?,#:]+(,[^\sA-Z\"\\<|>/?,#:]+)*")
+_RATE = re.compile(r"-1|\d{1,4}([kmgtp]?b|[kmgtp])?", re.IGNORECASE)
+
+_log = structlog.get_logger(__name__)
+
+Owned = Callable[[str], AbstractAsyncContextManager[Lease]]
+
+
+class NoRepositoryError(RefusedError):
+    """The cluster's nodes have no folder that snapshots may go to, or nobody has said which repository takes them."""
+
+
+class Snapshots:
+    """The snapshots of all clusters. `owned` takes a cluster's lease: nobody else acts on the cluster meanwhile."""
+
+    def __init__(self, kept: SnapshotStore, store: Store, backend: Backend, clock: Clock, owned: Owned) -> None:
+        self._kept = kept
+        self._store = store
+        self._backend = backend
+        self._clock = clock
+        self._owned = owned
+        self._told: dict[str, str] = {}
+
+    async def list(self, cluster: Cluster) -> tuple[Snapshot, ...]:
+        """Return the cluster's snapshots, newest first. Raises EngineError when the cluster does not answer."""
+        async with self._backend.engine(cluster) as engine:
+            return await self._list(cluster, engine)
+
+    async def find(self, cluster: Cluster, name: str) -> Snapshot | None:
+        """Return the snapshot of this name. Quicker than the list. Raises EngineError."""
+        async with self._backend.engine(cluster) as engine:
+            return await self._find(cluster, engine, name)
+
+    async def obstacle(self, cluster: Cluster) -> ShardliftError | None:
+        """Return why no snapshot could begin, even once the cluster is free. Changes nothing."""
+        try:
+            async with self._backend.engine(cluster) as engine:
+                listed = await engine.snapshots(await _repository(cluster, engine, writes=True), ())
+            await self._require_room(cluster, {one.name for one in listed})
+        except (NoRepositoryError, UsageError, EngineError) as error:
+            return error
+        return None
+
+    async def create(self, cluster: Cluster, name: str, *, description: str = "", indices: str = "") -> Snapshot:
+        """Start a snapshot and return while it runs. `indices`: names and patterns joined by commas; all by default.
+
+        Raises UsageError for a name that is taken or malformed, BusyError while a task or another snapshot runs,
+        NoRepositoryError when the nodes have no folder for snapshots, and EngineError.
+        """
+        note("snapshot.create", project_id=cluster.project_id, cluster_id=cluster.id)
+        _check("name", name, _NAME, "use 4 to 64 lowercase letters, digits, - or _, beginning with a letter")
+        _check("description", description, _DESCRIPTION, "use up to 256 characters, but none of !<>=&\"'\\")
+        indices = ",".join(listed(indices))
+        _check_indices(indices)
+        note("snapshot.create", subject=name)
+        async with self._acting(cluster) as engine:
+            return await self._create(cluster, engine, name, indices, Note(description))
+
+    async def delete(self, cluster: Cluster, ref: str) -> None:
+        """Delete a snapshot, given by id or name. One that runs is stopped.
+
+        Raises NotFoundError, BusyError, and RefusedError if an index is mounted from it.
+        """
+        note("snapshot.delete", project_id=cluster.project_id, cluster_id=cluster.id)
+        async with self._acting(cluster) as engine:
+            found = [one for one in await self._list(cluster, engine, ()) if ref in {one.id, one.seen.name}]
+            if not found:
+                raise NotFoundError(
+                    f"cluster {cluster.name} has no snapshot {ref!r}",
+                    field="snapshot",
+                    value=ref,
+                    remedy=f"`{command('shardlift snapshot list {}', cluster.name)}` shows them",
+                )
+            note("snapshot.delete", subject=found[0].seen.name)
+            await _delete(cluster, engine, found[:1])
+
+    async def configure(self, cluster: Cluster, settings: SnapshotSettings, *, delete_automatic: bool = False) -> None:
+        """Store how the cluster's snapshots are taken. A changed schedule counts from now on.
+
+        `delete_automatic`: delete all automatic snapshots too. Raises UsageError that names the wrong field, and
+        RefusedError if an index is mounted from one of these snapshots.
+        """
+        note("snapshot.policy", project_id=cluster.project_id, cluster_id=cluster.id)
+        _check_settings(settings)
+        if delete_automatic:
+            async with self._acting(cluster) as engine:
+                await _delete(cluster, engine, [one for one in await self._automatic(cluster, engine) if one.automatic])
+        before = cluster.snapshots
+        same = (before.automatic, before.period, before.frequency) == (
+            settings.automatic,
+            settings.period,
+            settings.frequency,
+        )
+        await self._kept.write_settings(cluster.id, settings, None if same else self._clock.now())
+
+    # automatic snapshots
+
+    async def run(self, site: str | None = None) -> None:
+        """Take automatic snapshots when they are due, until cancelled. `site`: only those of its clusters."""
+        while True:  # the loop of the process, as the runner's
+            try:
+                await self.look(site)
+            except ShardliftError as error:
+                _log.warning("the database did not answer", error=error.message)
+            await self._clock.sleep(_LOOK_S)
+
+    async def look(self, site: str | None = None) -> None:
+        """Take each automatic snapshot that is due now. The next look tries again what fails, or waits for a task."""
+        for wanted in await self._kept.automatic(site):
+            due = wanted.settings.last_due(self._clock.now())
+            if due <= wanted.until:
+                continue
+            try:
+                await self._take_due(wanted, f"{wanted.settings.prefix}-{due:%Y%m%d-%H%M}")
+                await self._kept.taken(wanted.cluster_id, due)
+                self._told.pop(wanted.cluster_id, None)
+            except Exception as error:  # noqa: BLE001  (one cluster must not hold up the others)
+                if self._told.get(wanted.cluster_id) != str(error):
+                    self._told[wanted.cluster_id] = str(error)
+                    unexpected = None if isinstance(error, ShardliftError) else error
+                    cluster = wanted.cluster_id
+                    _log.warning("automatic snapshot is late", cluster=cluster, error=str(error), exc_info=unexpected)
+
+    async def _take_due(self, wanted: AutomaticSnapshots, name: str) -> None:
+        cluster = await self._store.cluster(wanted.cluster_id)
+        async with self._acting(cluster) as engine:
+            listed = await self._automatic(cluster, engine, name)
+            # Another cluster's snapshot may have the name. Then this one fails, and the log says so.
+            if name in {one.seen.name for one in listed if not one.seen.foreign}:
+                return  # a crash came between the snapshot and its record
+            await self._expire(cluster, engine, listed)
+            await self._create(cluster, engine, name, wanted.settings.indices, Note(automatic=True))
+            _log.info("automatic snapshot", cluster=cluster.name, snapshot=name)
+
+    async def _expire(self, cluster: Cluster, engine: Engine, listed: tuple[Snapshot, ...]) -> None:
+        """Delete automatic snapshots that are too old, but never the newest good one, nor one that an index needs."""
+        before = self._clock.now() - timedelta(days=cluster.snapshots.keep_days)
+        automatic = [one for one in listed if one.automatic]
+        newest = next((one for one in automatic if one.seen.state is SnapshotState.SUCCESS), None)
+        for one in automatic:
+            if one is newest or one.seen.started_at is None or one.seen.started_at >= before:
+                continue
+            try:
+                await _delete(cluster, engine, [one])
+            except (EngineError, RefusedError) as error:  # no reason to go without a new snapshot
+                _log.warning("old snapshot stays", cluster=cluster.name, snapshot=one.seen.name, error=error.message)
+
+    # inside
+
+    async def _create(self, cluster: Cluster, engine: Engine, name: str, indices: str, about: Note) -> Snapshot:
+        repository = await _repository(cluster, engine, writes=True)
+        listed = await engine.snapshots(repository, ())
+        running = next((one.name for one in listed if one.state is SnapshotState.RUNNING), None)
+        if running is not None:
+            raise BusyError(
+                f"cluster {cluster.name} is taking the snapshot {running}",
+                field="cluster",
+                value=cluster.id,
+                remedy=f"wait until `{command('shardlift snapshot list {}', cluster.name)}` shows that it has ended",
+            )
+        names = {one.name for one in listed}
+        if name in names:
+            raise UsageError(
+                f"there is a snapshot {name!r} already", field="name", value=name, remedy="choose another name"
+            )
+        await self._require_room(cluster, names, name)
+        if kind_of(cluster.driver).owned:
+            await self._add_repository(cluster, engine)
+        # The note comes first: if the answer is lost or we crash, an automatic snapshot must still expire.
+        await self._kept.write_note(cluster.id, name, about, names)
+        try:
+            await engine.take_snapshot(repository, name, indices or "*")
+        except EngineError as error:
+            if error.status == 404:  # noqa: PLR2004  # what HTTP calls not found
+                raise UsageError(
+                    error.message, field="indices", value=indices, remedy="name indices that exist, or leave it out"
+                ) from None
+            raise
+        if not cluster.snapshots.enabled:
+            await self._kept.enable(cluster.id)
+        begun = await self._find(cluster, engine, name)
+        if begun is None:
+            raise EngineError(f"the engine accepted snapshot {name}, but does not list it", remedy="try again")
+        return begun
+
+    async def _require_room(self, cluster: Cluster, names: Collection[str], name: str | None = None) -> None:
+        """Only Shardlift's own snapshots count. Lifecycle policies keep one for each mounted index."""
+        own = len((await self._kept.notes(cluster.id)).keys() & names)
+        if own >= _SNAPSHOTS_MAX:
+            raise UsageError(
+                f"Shardlift has taken {own} snapshots of {cluster.name} already",
+                field="name",
+                value=name,
+                remedy=f"`{command('shardlift snapshot list {}', cluster.name)}` shows them; delete an old one with "
+                f"`{command('shardlift snapshot delete {} NAME', cluster.name)}`, and nobody can restore it any more",
+            )
+
+    async def _add_repository(self, cluster: Cluster, engine: Engine) -> None:
+        owner = able(self._backend.hosts(cluster), Owner, "create a folder for snapshots")
+        folder = await owner.snapshot_folder(cluster.nodes[0])
+        rates = {
+            "max_snapshot_bytes_per_sec": cluster.snapshots.max_snapshot_rate,
+            "max_restore_bytes_per_sec": cluster.snapshots.max_restore_rate,
+        }
+        try:
+            await engine.add_repository(
+                REPOSITORY, {"location": folder, **{key: rate for key, rate in rates.items() if rate}}
+            )
+        except EngineError as error:
+            if "path.repo" not in error.message:
+                raise
+            raise NoRepositoryError(
+                f"the nodes of cluster {cluster.name} may not write snapshots: path.repo does not name {folder}",
+                remedy=f"add {folder} to the list path.repo in the settings of each node, and run "
+                f"`{command('shardlift restart {}', cluster.name)}`; an upgrade adds it too",
+            ) from None
+
+    async def _automatic(self, cluster: Cluster, engine: Engine, *more: str) -> tuple[Snapshot, ...]:
+        """Return all snapshots, with the details of the automatic ones and of `more`."""
+        notes = await self._kept.notes(cluster.id)
+        return await self._list(cluster, engine, {*more, *(name for name, one in notes.items() if one.automatic)})
+
+    async def _find(self, cluster: Cluster, engine: Engine, name: str) -> Snapshot | None:
+        return next((one for one in await self._list(cluster, engine, {name}) if one.seen.name == name), None)
+
+    async def _list(
+        self, cluster: Cluster, engine: Engine, detailed: Collection[str] | None = None
+    ) -> tuple[Snapshot, ...]:
+        try:
+            repository = await _repository(cluster, engine)
+        except NoRepositoryError:
+            return ()
+        seen, notes = await asyncio.gather(engine.snapshots(repository, detailed), self._kept.notes(cluster.id))
+        none = Note()
+        found = [_snapshot(cluster, one, none if one.foreign else notes.get(one.name, none)) for one in seen]
+        return tuple(sorted(found, key=_started_s, reverse=True))
+
+    @asynccontextmanager
+    async def _acting(self, cluster: Cluster) -> AsyncIterator[Engine]:
+        """The cluster's engine, with the right to change something. Raises BusyError when another has that right."""
+        require_free(cluster)
+        async with self._owned(cluster.id):
+            require_free(await self._store.cluster(cluster.id))  # a task may have begun while we waited for the lease
+            async with self._backend.engine(cluster) as engine:
+                yield engine
+
+
+async def _delete(cluster: Cluster, engine: Engine, snapshots: Sequence[Snapshot]) -> None:
+    """Delete these snapshots, or none if an index needs one. Elasticsearch itself would delete it all the same."""
+    if not snapshots:
+        return
+    mounts = await engine.mounts()
+    for one in snapshots:
+        _require_unneeded(one.seen, mounts)
+    repository = await _repository(cluster, engine)
+    for one in snapshots:
+        await engine.delete_snapshot(repository, one.seen.name)
+
+
+def _require_unneeded(snapshot: SnapshotSeen, mounts: Sequence[Mount]) -> None:
+    if indices := [named(mount.index) for mount in mounts if mount.needs(snapshot)]:
+        raise RefusedError(
+            f"the snapshot {named(snapshot.name)} is the only whole copy of what is mounted from it: {some(indices)}",
+            remedy="keep the snapshot; or first delete these indices, and lose their documents",
+        )
+
+
+async def _repository(cluster: Cluster, engine: Engine, *, writes: bool = False) -> str:
+    """Return the repository of the cluster. Raises NoRepositoryError, with `writes` also for a read-only one."""
+    if kind_of(cluster.driver).owned:
+        return REPOSITORY
+    found = await engine.repositories()
+    own = own_repository(found, cluster.snapshots.bucket)
+    if own is not None and not (writes and own.read_only):
+        return own.name
+    if own is not None:
+        has = f"the repository {named(own.name)}, but it is read-only"
+    elif found:
+        has = f"several repositories for snapshots: {some([one.name for one in found])}"
+    else:
+        has = "no repository for snapshots"
+    other = ", or name one as `bucket` in the snapshot settings of the CSS API" if len(found) > 1 else ""
+    raise NoRepositoryError(
+        f"cluster {cluster.name} has {has}",
+        remedy=f"register a writable one with the name {REPOSITORY} (`shardlift docs snapshots`){other}",
+    )
+
+
+def _snapshot(cluster: Cluster, seen: SnapshotSeen, about: Note) -> Snapshot:
+    """Ids follow from names, which are unique in a repository, so nothing must be stored for them."""
+    return Snapshot(str(uuid.uuid5(uuid.UUID(cluster.id), seen.name)), about.description, about.automatic, seen)
+
+
+def _started_s(snapshot: Snapshot) -> float:
+    at = snapshot.seen.started_at
+    return at.timestamp() if at else 0
+
+
+def _check_settings(settings: SnapshotSettings) -> None:
+    for field in ("max_snapshot_rate", "max_restore_rate"):
+        _check(field, getattr(settings, field) or "-1", _RATE, "give bytes a second such as 40mb, or -1 for no limit")
+    if not settings.automatic:
+        return
+    _check(
+        "prefix", settings.prefix, _PREFIX, "use up to 32 lowercase letters, digits, - or _, beginning with a letter"
+    )
+    _check_indices(settings.indices)
+    if not 1 <= settings.keep_days <= _KEEP_DAYS_MAX:
+        raise UsageError(
+            "snapshots are kept for 1 to 90 days", field="keepday", value=settings.keep_days, remedy="choose from these"
+        )
+    if settings.frequency not in FREQUENCIES:
+        raise UsageError(
+            "Shardlift does not take snapshots at this frequency",
+            field="frequency",
+            value=settings.frequency,
+            remedy=f"choose one of: {', '.join(FREQUENCIES)}",
+        )
+    try:
+        parse_period(settings.period)
+    except ValueError as error:
+        raise UsageError(
+            f"the period is {error}", field="period", value=settings.period, remedy="write it as 02:00 GMT+08:00"
+        ) from None
+
+
+def _check_indices(indices: str) -> None:
+    if indices and not (len(indices) <= _INDICES_MAX and indices.isprintable() and _INDICES.fullmatch(indices)):
+        raise UsageError(
+            "these are not names of indices",
+            field="indices",
+            value=indices,
+            remedy="join names and patterns by commas, such as books,logs-*, up to 1024 characters",
+        )
+
+
+def _check(field: str, value: str, form: re.Pattern[str], remedy: str) -> None:
+    if not (value.isprintable() and form.fullmatch(value)):
+        raise UsageError(f"this is not a valid {field}", field=field, value=value, remedy=remedy)

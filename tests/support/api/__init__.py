@@ -1,0 +1,1 @@
+"""Servers and clients for tests of the APIs and the page."""

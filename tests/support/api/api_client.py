@@ -1,0 +1,116 @@
+"""A real service with its API and a client. The test moves the clock."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import httpx
+from fastapi import FastAPI
+
+from shardlift.config.settings import Settings
+from shardlift.model.requests import Credentials
+from shardlift.server.app import create_app
+from shardlift.server.auth.signing import sign
+from shardlift.server.backends import open_backend
+from shardlift.service.service import Service
+from shardlift.store import postgresql
+from shardlift.store.database import Database
+from shardlift.store.sqlite import connect
+from shardlift.store.synchronous import OpenGate, SynchronousConnection
+from tests.support.databases.empty_database import copy_database
+from tests.support.databases.postgresql import url_of
+
+BASE = "http://shardlift.test"
+
+
+class HandClock:
+    """A clock that only the test moves."""
+
+    def __init__(self) -> None:
+        self.at = datetime(2026, 11, 24, 12, 0, tzinfo=UTC)
+
+    def now(self) -> datetime:
+        return self.at
+
+    def elapsed_s(self) -> float:
+        return self.at.timestamp()
+
+    async def sleep(self, seconds: float) -> None:
+        self.forward(seconds)
+
+    def forward(self, seconds: float) -> None:
+        self.at += timedelta(seconds=seconds)
+
+
+@dataclass
+class ApiClient:
+    """The API with a client. `call` signs requests with the key `who`, or sends its token."""
+
+    service: Service
+    app: FastAPI
+    clock: HandClock
+
+    async def call(
+        self,
+        who: Credentials,
+        method: str,
+        path: str,
+        *,
+        token: bool = False,
+        body: bytes = b"",
+        client: str = "192.0.2.7",
+    ) -> httpx.Response:
+        url = BASE + path
+        headers = {"X-Auth-Token": who.token} if token else {}
+        if not token:
+            headers = sign(method, url, ak=who.ak, sk=who.sk, now=self.clock.now(), body=body)
+        return await self.send(method, url, headers, body, client)
+
+    async def send(
+        self, method: str, url: str, headers: dict[str, str], body: bytes = b"", client: str = "192.0.2.7"
+    ) -> httpx.Response:
+        transport = httpx.ASGITransport(self.app, client=(client, 4711))
+        async with httpx.AsyncClient(transport=transport) as http:
+            return await http.request(method, url, headers=headers, content=body)
+
+
+@asynccontextmanager
+async def open_api(home: Path, backend: Any = None, clock: Any = None, **settings: Any) -> AsyncIterator[ApiClient]:
+    """Yield the API. `backend` None: the usual backend, without clusters."""
+    clock = clock or HandClock()
+    made = Settings(home=home, database_url=url_of(home), **settings)
+    await asyncio.to_thread(copy_database, made.database_path)
+    database: Database
+    if made.database_url:
+        database = postgresql.connect(made.database_url)
+        database.listen()
+    else:
+        # Statements in the thread of the loop take half as long as in another one.
+        database = connect(made.database_path, lambda: SynchronousConnection(made.database_path, OpenGate()))
+    service = Service(database, backend or open_backend(made), made, clock, "test:1")
+    try:
+        yield ApiClient(service, create_app(service, clock=clock), clock)
+        await service.keys.flush()
+    finally:
+        await database.close()
+
+
+def clusters(who: Credentials) -> str:
+    return f"/v1.0/{who.project_id}/clusters"
+
+
+def assert_error(response: httpx.Response, status: int, code: str) -> dict[str, Any]:
+    """Every error has its status, its code, all four keys, a request id, and no traceback."""
+    assert (response.status_code, response.json()["error_code"]) == (status, code), response.text
+    body: dict[str, Any] = response.json()
+    assert body["errCode"] == code
+    assert body["externalMessage"] == f"{code} : {body['error_msg']}"
+    assert response.headers["x-request-id"]
+    assert "Traceback" not in response.text
+    return body

@@ -1,0 +1,77 @@
+"""A project with a simulated cluster, behind the real service and API. One service has the projects of many tests."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+from uuid import uuid4
+
+import httpx
+
+from shardlift.model import Cluster, Image, InstanceType, Simulation, Task
+from shardlift.model.requests import CreateCluster, Credentials, NodeGroup, UpgradeRequest
+from shardlift.service.service import Service
+from tests.support.api.api_client import ApiClient
+from tests.support.clusters.samples import make_task
+
+OLD, NEW = "opensearch:2.19.4", "opensearch:3.4.0"
+
+
+@dataclass
+class World:
+    """`call` asks as `mine`, the owner of `cluster`. No runner works here, so a new task stays RUNNING."""
+
+    api: ApiClient
+    mine: Credentials
+    cluster: Cluster
+
+    @property
+    def service(self) -> Service:
+        return self.api.service
+
+    @property
+    def target(self) -> Image:
+        return self.service.backend.image(NEW)
+
+    def path(self, rest: str = "") -> str:
+        """Return a path of CSS below the cluster."""
+        return f"/v1.0/{self.mine.project_id}/clusters/{self.cluster.id}{rest}"
+
+    async def call(
+        self,
+        method: str,
+        path: str,
+        query: Mapping[str, object] | None = None,
+        *,
+        body: object = None,
+        raw: bytes = b"",
+        token: bool = False,
+    ) -> httpx.Response:
+        """Send a JSON `body`, or `raw` bytes."""
+        path += f"?{httpx.QueryParams(query)}" if query else ""  # type: ignore[arg-type]
+        raw = raw if body is None else json.dumps(body).encode()
+        return await self.api.call(self.mine, method, path, token=token, body=raw)
+
+    async def upgrade(self, **more: Any) -> Task:
+        return await self.service.upgrade(UpgradeRequest(self.cluster.id, NEW, **more))
+
+    async def keep(self, **changes: Any) -> Task:
+        """Store a task in any state. Its sub-steps are WAITING."""
+        task = make_task(self.cluster, self.target, **changes)
+        await self.service.store.add_task(task)
+        return await self.service.task(task.id)
+
+
+async def add_cluster(api: ApiClient, owner: Credentials, name: str, *zones: str, image: str = OLD) -> Cluster:
+    """Create a green cluster of three nodes and one index without a snapshot."""
+    nodes = (NodeGroup(InstanceType.ESS, 3),)
+    data = Simulation(data_bytes=2**20, indices=1, speed=10_000)
+    request = CreateCluster(owner.project_id, name, image, nodes, zones, driver="sim", simulation=data)
+    return await api.service.create_cluster(request)
+
+
+async def make_world(api: ApiClient, zone: str = "az-a") -> World:
+    mine = await api.service.create_project(str(uuid4()))
+    return World(api, mine, await add_cluster(api, mine, "books", zone))

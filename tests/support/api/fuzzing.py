@@ -1,0 +1,220 @@
+"""The whole API with a real service and simulated clusters, for generated requests.
+
+The generator of requests is synchronous, so the service runs in its own thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, contextmanager
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from functools import cache
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import httpx
+import requests
+from fastapi import FastAPI
+
+from shardlift.background.loops import working
+from shardlift.emulator.homes import temporary_home
+from shardlift.emulator.server import Emulation, Shape
+from shardlift.model import InstanceType, Simulation, TaskStatus
+from shardlift.model.requests import CreateCluster, Credentials, NodeGroup, UpgradeRequest
+from shardlift.server.auth.signing import sign
+from shardlift.server.docs import openapi_document
+from shardlift.system.clock import SystemClock
+from tests.support.api.api_client import BASE, open_api
+from tests.support.clusters.samples import make_task
+
+# Each worker collects the tests, and this library takes seconds to import. So only the functions that need it do.
+if TYPE_CHECKING:
+    from schemathesis import Case
+    from schemathesis.schemas import APIOperation
+
+T = TypeVar("T")
+
+OLD, NEW = "opensearch:2.19.4", "opensearch:3.4.0"
+_CALL_TIMEOUT_S = 60
+# The signature adds these headers.
+_CREDENTIALS = {"authorization", "x-auth-token"}
+
+
+@cache
+def document() -> dict[str, Any]:
+    """Return the OpenAPI document, which is the same for every home."""
+
+    async def read(home: Path) -> dict[str, Any]:
+        async with open_api(home) as api:
+            return openapi_document(Emulation(Shape(), working).app(api.service))
+
+    with temporary_home() as home:
+        return asyncio.run(read(home))
+
+
+@cache
+def operations() -> dict[str, APIOperation[Any, Any, Any, Any]]:
+    """Return the calls by name, for example `GET /api/v1/images`."""
+    import schemathesis  # noqa: PLC0415
+
+    found = (result.ok() for result in schemathesis.openapi.from_dict(document()).get_all_operations())
+    return {f"{one.method.upper()} {one.path}": one for one in found}
+
+
+def assert_documented(case: Case, answer: httpx.Response) -> None:
+    """Assert that the document has this answer: status, headers and body."""
+    from schemathesis.checks import not_a_server_error  # noqa: PLC0415
+    from schemathesis.specs.openapi import checks  # noqa: PLC0415
+
+    every = [
+        not_a_server_error,
+        checks.status_code_conformance,
+        checks.content_type_conformance,
+        checks.response_headers_conformance,
+        checks.response_schema_conformance,
+    ]
+    case.validate_response(answer, checks=every)
+
+
+@dataclass
+class Stage:
+    """An API with two projects. `ids`: existing values for each path parameter, in several states."""
+
+    app: FastAPI
+    mine: Credentials
+    other: Credentials
+    ids: dict[str, tuple[str, ...]]
+    ended: str
+    loop: asyncio.AbstractEventLoop = field(default_factory=asyncio.get_running_loop)
+
+    def run(self, work: Awaitable[T]) -> T:
+        async def inside() -> T:
+            return await work
+
+        return asyncio.run_coroutine_threadsafe(inside(), self.loop).result(_CALL_TIMEOUT_S)
+
+    def send(self, method: str, url: str, headers: dict[str, str], body: bytes) -> httpx.Response:
+        """Send this request once, without changes."""
+
+        async def inside() -> httpx.Response:
+            transport = httpx.ASGITransport(self.app, raise_app_exceptions=False)
+            async with httpx.AsyncClient(transport=transport, timeout=_CALL_TIMEOUT_S) as client:
+                return await client.request(method, url, headers=headers, content=body)
+
+        return self.run(inside())
+
+    def call(
+        self,
+        case: Case,
+        credentials: Callable[[str, str, dict[str, str], bytes], dict[str, str]],
+        content: bytes | None = None,
+    ) -> httpx.Response:
+        """Send a generated request with these credentials. `content` replaces its body."""
+        made = requests.Request(**_plain(case.as_transport_kwargs(base_url=BASE))).prepare()
+        headers = {
+            name: value for name, value in made.headers.items() if name.lower() not in {*_CREDENTIALS, "content-length"}
+        }
+        body = (made.body or b"") if content is None else content
+        body = body.encode() if isinstance(body, str) else body
+        assert made.method is not None
+        assert made.url is not None
+        return self.send(made.method, made.url, credentials(made.method, made.url, headers, body), body)
+
+    def signed(self, method: str, url: str, headers: dict[str, str], body: bytes) -> dict[str, str]:
+        plain = {name: value for name, value in headers.items() if name.lower() not in ("host", "x-sdk-date")}
+        now = datetime.now(UTC)
+        return sign(method, url, ak=self.mine.ak, sk=self.mine.sk, now=now, headers=_signable(plain), body=body) | plain
+
+    def owner(self, _method: str, _url: str, headers: dict[str, str], _body: bytes) -> dict[str, str]:
+        return headers | {"X-Auth-Token": str(self.app.state.owner_token)}
+
+    def token(self, _method: str, _url: str, headers: dict[str, str], _body: bytes) -> dict[str, str]:
+        return headers | {"X-Auth-Token": self.mine.token}
+
+
+def _plain(given: dict[str, Any]) -> dict[str, Any]:
+    known = ("method", "url", "headers", "params", "data", "json", "cookies", "files")
+    return {key: value for key, value in given.items() if key in known and value is not None}
+
+
+def _signable(headers: dict[str, str]) -> dict[str, str]:
+    """Return the headers to sign. The request may have unsigned headers too."""
+    return {name: value for name, value in headers.items() if name.lower() == "content-type"}
+
+
+@contextmanager
+def open_stage(home: Path) -> Iterator[Stage]:
+    """Yield the API. Start and end have time limits."""
+    ready: list[Stage | BaseException] = []
+    started, over = threading.Event(), asyncio.Event()
+
+    async def live() -> None:
+        async with AsyncExitStack() as stack:
+            ready.append(await _stage(stack, home))
+            started.set()
+            await over.wait()
+
+    def body() -> None:
+        try:
+            asyncio.run(live())
+        except BaseException as error:  # noqa: BLE001  (the test's thread raises it)
+            ready.append(error)
+        finally:
+            started.set()
+
+    thread = threading.Thread(target=body, name="fuzz stage", daemon=True)
+    thread.start()
+    assert started.wait(_CALL_TIMEOUT_S), "the API did not start in time"
+    stage = ready[-1]
+    if isinstance(stage, BaseException):
+        raise stage
+    try:
+        yield stage
+    finally:
+        stage.loop.call_soon_threadsafe(over.set)
+        thread.join(_CALL_TIMEOUT_S)
+        assert not thread.is_alive()
+
+
+async def _stage(stack: AsyncExitStack, home: Path) -> Stage:
+    unlimited = {"key_rate_per_s": 0, "refused_rate_per_s": 0, "cluster_lease_s": 100_000}
+    service = (await stack.enter_async_context(open_api(home, clock=SystemClock(), **unlimited))).service
+    mine, other = await service.create_project("mine"), await service.create_project("other")
+
+    async def cluster(name: str, project_id: str) -> str:
+        groups = (NodeGroup(InstanceType.ESS, 3),)
+        simulation = Simulation(data_bytes=2**20, indices=1, speed=10_000)
+        asked = CreateCluster(
+            project_id, name, OLD, groups, ("zone-a", "zone-b", "zone-c"), driver="sim", simulation=simulation
+        )
+        return (await service.create_cluster(asked)).id
+
+    idle, busy, ended = [await cluster(name, mine.project_id) for name in ("idle", "busy", "ended")]
+    foreign = await cluster("foreign", other.project_id)
+    running = await service.upgrade(UpgradeRequest(busy, NEW))
+    theirs = await service.upgrade(UpgradeRequest(foreign, NEW))
+    done = make_task(await service.cluster(ended), service.backend.image(NEW), status=TaskStatus.SUCCESS)
+    await service.store.add_task(done)
+    node = (await service.cluster(idle)).nodes[0]
+    clusters, tasks = (idle, busy, ended, foreign), (running.id, done.id, theirs.id)
+    image = service.backend.image(NEW)
+    ids = {
+        "project_id": (mine.project_id,),
+        "own": (idle, busy, ended),
+        "foreign": (foreign,),
+        "cluster_id": clusters,
+        "cluster": (*clusters, "idle"),
+        "task_id": tasks,
+        "action_id": tasks,
+        "instance_id": (node.id,),
+        "node": (node.name,),
+        "inst_type": ("all", "ess"),
+        "upgrade_type": ("same", "cross"),
+        "image": (NEW, image.id),
+        "target_image_id": (image.id,),
+        "ak": (mine.ak,),
+    }
+    return Stage(Emulation(Shape(), working).app(service), mine, other, ids, done.id)

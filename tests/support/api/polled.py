@@ -1,0 +1,74 @@
+"""The app with one cluster that has a task, and signed polls of its upgrade details."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+from uuid import uuid4
+
+import httpx
+from fastapi import FastAPI
+
+from shardlift.model.requests import Credentials
+from shardlift.server.app import create_app
+from shardlift.server.auth.signing import sign
+from shardlift.store.database import Database
+from shardlift.store.sqlite import connect
+from shardlift.store.synchronous import SynchronousConnection
+from tests.support.clusters.samples import make_task
+from tests.support.clusters.worlds import NEW, Lab, _NoGate, make_cluster, open_lab
+
+BASE = "http://shardlift.test"
+
+
+@dataclass
+class Polled:
+    """The app, the cluster, and the credentials of its project."""
+
+    lab: Lab
+    app: FastAPI
+    mine: Credentials
+    cluster_id: str
+
+    @property
+    def url(self) -> str:
+        return f"{BASE}/v1.0/{self.mine.project_id}/clusters/{self.cluster_id}/upgrade/detail"
+
+    def signed(self, who: Credentials | None = None, url: str = "") -> dict[str, str]:
+        """Return the headers of a signed poll."""
+        who = who or self.mine
+        return sign("GET", url or self.url, ak=who.ak, sk=who.sk, now=self.app.state.clock.now())
+
+    async def poll(self, who: Credentials | None = None, url: str = "") -> httpx.Response:
+        return await self.get(self.signed(who, url), url)
+
+    async def get(self, headers: dict[str, str], url: str = "") -> httpx.Response:
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(self.app)) as client:
+            return await client.get(url or self.url, headers=headers)
+
+
+@asynccontextmanager
+async def polled(home: Path, **settings: object) -> AsyncIterator[Polled]:
+    async with open_lab(home, **settings) as lab:
+        mine = await lab.service.create_project("mine")
+        cluster = replace(make_cluster(mine.project_id, 1, ("zone-a",)), name="polled", id=str(uuid4()))
+        nodes = tuple(
+            replace(node, cluster_id=cluster.id, address="127.99.0.1", name="polled-1") for node in cluster.nodes
+        )
+        cluster = replace(cluster, nodes=nodes)
+        await lab.service.store.add_cluster(cluster)
+        await lab.service.store.add_task(make_task(cluster, NEW))
+        yield Polled(lab, create_app(lab.service, clock=lab.clock), mine, cluster.id)
+
+
+@asynccontextmanager
+async def another_process(lab: Lab, *, threads: bool = False) -> AsyncIterator[Database]:
+    """Yield connections like those of another process. `threads`: they can wait for a lock that this one holds."""
+    path = lab.service.settings.database_path
+    database = connect(path, None if threads else lambda: SynchronousConnection(path, _NoGate()))
+    try:
+        yield database
+    finally:
+        await database.close()

@@ -1,0 +1,349 @@
+"""A running server with simulated clusters, for unmodified clients.
+
+The server runs in its own thread, a thousand times as fast as real time. Clients block the test's thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+import re
+import threading
+import time
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, TypeVar
+
+import httpx
+import structlog
+from openstack.connection import Connection
+from otcextensions import sdk
+from structlog.testing import capture_logs
+
+from shardlift.config.settings import Settings
+from shardlift.emulator.homes import temporary_home
+from shardlift.execution.backend import Backend
+from shardlift.model import Cluster, Health, Node, SubStep, Task, TaskStatus
+from shardlift.model.requests import Credentials
+from shardlift.server.app import create_app
+from shardlift.server.auth.signing import sign
+from shardlift.service.opening import open_service
+from shardlift.service.service import Service
+from shardlift.simulator.backend import SimBackend
+from shardlift.simulator.build import build_world, sim_image
+from shardlift.simulator.driver import SimDriver
+from shardlift.simulator.engine import SimEngine
+from shardlift.simulator.parts import MIB, IndexSpec
+from shardlift.simulator.world import World
+from shardlift.system.clock import Clock, SystemClock
+from shardlift.work.runner import Runner
+from tests.support.api.served import served_here
+from tests.support.clusters.fast_clock import FastClock
+from tests.support.clusters.worlds import make_cluster
+
+T = TypeVar("T")
+
+OLD, NEW = sim_image("2.19.4"), sim_image("3.4.0")
+SAME = replace(OLD, id="image-opensearch-2.19.4-patched", display_name="2.19.4_1.1.0_1217", priority=2)
+ZONES = ("zone-a", "zone-b", "zone-c")
+_SPEED = 1000
+_PATIENCE_S = 60.0
+_ASK_AGAIN_S = 0.05
+# In virtual seconds. Hours of them pass during one request of a client, so time limits must be long.
+_AMPLE_S = 1e7
+_TIME = re.compile(r"20\d\d-\d\d-\d\dT\d\d:\d\d:\d\d")
+
+
+class _Interceptor:
+    """Delays calls that a test holds. `holds`: the event that ends the delay, by call and node."""
+
+    def __init__(self) -> None:
+        self.holds: dict[tuple[str, str], asyncio.Event] = {}
+
+    async def before(self, call: str, where: str, *, effect: bool) -> None:
+        del effect
+        if (call, where) in self.holds:
+            await self.holds[call, where].wait()
+
+    async def after(self, call: str, where: str, *, effect: bool) -> None:
+        """Do nothing."""
+
+
+class _Backend(Backend):
+    """A backend of several simulated clusters, each in its own world."""
+
+    def __init__(self) -> None:
+        self.interceptor = _Interceptor()
+        self.worlds: dict[str, World] = {}
+
+    def engine(self, cluster: Cluster) -> SimEngine:
+        return SimEngine(self.worlds[cluster.id], self.interceptor)
+
+    def driver(self, _name: str) -> _Driver:
+        return _Driver(self)
+
+    def images(self) -> tuple:
+        return (NEW, SAME, OLD)
+
+    def image(self, ref: str):
+        return SimBackend(next(iter(self.worlds.values())), self.images()).image(ref)
+
+
+class _Driver(SimDriver):
+    """Sends each call to the world of its node."""
+
+    def __init__(self, backend: _Backend) -> None:
+        super().__init__(None, backend.interceptor)
+        self._worlds = backend.worlds
+
+    def _world_of(self, node: Node) -> World:
+        return self._worlds[node.cluster_id]
+
+
+class RunningServer:
+    """A running server with the projects `mine` and `other`."""
+
+    def __init__(self, service: Service, backend: _Backend, url: str, mine: Credentials, other: Credentials) -> None:
+        self.service, self._backend, self.url, self.mine, self.other = service, backend, url, mine, other
+        self._loop = asyncio.get_running_loop()
+        self._names = (f"css-{number}" for number in itertools.count(1))
+        self._addresses = (f"127.77.{number // 250}.{number % 250 + 1}" for number in itertools.count())
+
+    def do(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run the work in the server's thread, and return its result."""
+        return asyncio.run_coroutine_threadsafe(work, self._loop).result(_PATIENCE_S)
+
+    def add(
+        self,
+        name: str | None = None,
+        *,
+        nodes: int = 3,
+        zones: tuple[str, ...] = ("zone-a",),
+        who: Credentials | None = None,
+        settings: dict[str, str] | None = None,
+    ) -> Cluster:
+        """Add a green cluster with two indices of 10 MiB. `settings`: those of the second index."""
+        return self.do(self._add(name or next(self._names), nodes, zones, who or self.mine, settings or {}))
+
+    async def _add(self, name: str, nodes: int, zones: tuple[str, ...], who: Credentials, settings: dict) -> Cluster:
+        cluster = make_cluster(who.project_id, nodes, zones, name)
+        cluster = replace(cluster, nodes=tuple(replace(node, address=next(self._addresses)) for node in cluster.nodes))
+        specs = [IndexSpec("books", 2, 1, 10 * MIB), IndexSpec("films", 1, 1, 10 * MIB, settings)]
+        self._backend.worlds[cluster.id] = build_world(cluster, self.service.clock, indices=specs)
+        await self.service.store.add_cluster(cluster)
+        return cluster
+
+    def create_index(self, cluster: Cluster, name: str) -> None:
+        """Create an index, and wait until it is green."""
+        self.do(self._create_index(self.world(cluster), name))
+
+    async def _create_index(self, world: World, name: str) -> None:
+        world.create_index(IndexSpec(name, 1, 1, MIB))
+        await SimEngine(world).health(wait_stable=True, wait_status=Health.GREEN, timeout_s=_AMPLE_S)
+
+    def world(self, cluster: Cluster) -> World:
+        return self._backend.worlds[cluster.id]
+
+    @contextmanager
+    def held(self, call: str, node: str) -> Iterator[None]:
+        """Delay this call about the node until the end of the block."""
+        self.do(self._hold(call, node))
+        try:
+            yield
+        finally:
+            self.do(self._release(call, node))
+
+    async def _hold(self, call: str, node: str) -> None:
+        self._backend.interceptor.holds[call, node] = asyncio.Event()
+
+    async def _release(self, call: str, node: str) -> None:
+        self._backend.interceptor.holds.pop((call, node)).set()
+
+    def tasks(self, cluster: Cluster) -> tuple[Task, ...]:
+        return self.do(self.service.tasks(cluster.id)).items
+
+    def end(self, cluster: Cluster) -> str:
+        """Abort the running task at once, wait for its end, and return its id."""
+        return self.do(self._end(cluster))
+
+    async def _end(self, cluster: Cluster) -> str:
+        task = (await self.service.tasks(cluster.id)).items[0]
+        await self.service.abort(task.id)
+        while (task := await self.service.task(task.id)).status is TaskStatus.RUNNING:
+            await self.service.wait_task(task.id, task.revision, _AMPLE_S)
+        return task.id
+
+    def end_soon(self, cluster: Cluster) -> None:
+        """Abort the running task, and do not wait."""
+        self.do(self.service.abort(self.tasks(cluster)[0].id))
+
+    def lose(self, cluster: Cluster) -> None:
+        """Make every further call about the cluster raise an error."""
+        del self._backend.worlds[cluster.id]
+
+    def signed(self, method: str, path: str, *, body: bytes = b"", who: Credentials | None = None) -> dict[str, str]:
+        """Return the headers of a signed request to this server."""
+        who = who or self.mine
+        return sign(method, self.url + path, ak=who.ak, sk=who.sk, now=SystemClock().now(), body=body)
+
+
+def until(read: Callable[[], T], good: Callable[[T], bool]) -> T:
+    """Read again and again until the answer is good, and return it."""
+    end_s = time.monotonic() + _PATIENCE_S
+    while not good(seen := read()):
+        assert time.monotonic() < end_s, seen
+        time.sleep(_ASK_AGAIN_S)
+    return seen
+
+
+@contextmanager
+def running_server() -> Iterator[RunningServer]:
+    """Yield a server with two projects and an empty home in memory. No secret may reach its log."""
+    before = structlog.get_config() if structlog.is_configured() else None
+    # An earlier test may have chosen another level.
+    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.DEBUG))
+    try:
+        with temporary_home() as home, capture_logs() as logged:
+            with _running(home) as made:
+                yield made
+                httpx.get(f"{made.url}/api/v1/keys", headers={"X-Auth-Token": "wrong"}, timeout=_PATIENCE_S)
+                secrets = [secret for who in (made.mine, made.other) for secret in (who.sk, who.token)]
+            log = str(logged)
+            assert "sign_in_refused" in log
+            assert not [secret for secret in secrets if secret in log]
+    finally:
+        structlog.reset_defaults()
+        if before is not None:
+            structlog.configure(**before)
+
+
+@contextmanager
+def _running(home: Path) -> Iterator[RunningServer]:
+    made: list[RunningServer] = []
+    ready, over = threading.Event(), asyncio.Event()
+    broken: list[BaseException] = []
+
+    async def live() -> None:
+        bounds = dict.fromkeys(
+            ("drain_timeout_s", "handover_timeout_s", "boot_timeout_s", "rejoin_timeout_s"), _AMPLE_S
+        )
+        settings = Settings(
+            home=home, zones=",".join(ZONES), cluster_lease_s=_AMPLE_S, cluster_lease_renew_s=_AMPLE_S / 4, **bounds
+        )
+        clock: Clock = FastClock(_SPEED)
+        backend = _Backend()
+        async with open_service(settings, backend=backend, clock=clock, role="test", alone=True) as service:
+            runner = Runner(service.store, service.leases, backend=backend, settings=settings, clock=clock)
+            mine, other = await service.create_project("mine"), await service.create_project("other")
+            async with served_here(create_app(service)) as url, asyncio.TaskGroup() as group:
+                running = group.create_task(runner.run())
+                made.append(RunningServer(service, backend, url, mine, other))
+                ready.set()
+                await over.wait()
+                running.cancel()
+
+    def run() -> None:
+        try:
+            asyncio.run(live())
+        except BaseException as error:  # noqa: BLE001  (the test's thread raises it)
+            broken.append(error)
+        finally:
+            ready.set()
+
+    thread = threading.Thread(target=run, daemon=True)
+    thread.start()
+    assert ready.wait(_PATIENCE_S)
+    try:
+        assert made, broken
+        yield made[0]
+    finally:
+        if made:
+            made[0]._loop.call_soon_threadsafe(over.set)
+        thread.join(_PATIENCE_S)
+        assert not thread.is_alive(), "the server did not end"
+        assert not broken, broken
+
+
+def connect_otc(server: RunningServer, token: str | None = None) -> Connection:
+    """Return an OpenStack connection to the project `mine`. There is no identity service, so it gets a token."""
+    connection = Connection(
+        auth_type="admin_token",
+        auth={"endpoint": server.url, "token": token or server.mine.token},
+        css_endpoint_override=f"{server.url}/v1.0/{server.mine.project_id}",
+    )
+    sdk.register_otc_extensions(connection)
+    return connection
+
+
+def stopping(task: dict[str, Any]) -> str | None:
+    """Return the node that stops at the moment, by UpgradeDetail."""
+    return task["currentNodeName"] if task["currentNodeDetail"][6]["status"] == "RUNNING" else None
+
+
+_STRINGS = ("id", "startTime", "endTime", "status", "agencyName", "totalNodes", "completedNodes", "currentNodeName",
+            "executeTimes", "currentBatchNodes")  # fmt: skip
+_IMAGE = ("id", "displayName", "imageDesc", "datastoreType", "datastoreVersion")
+_STEP = ("name", "status", "desc", "beginTime", "endTime")
+
+
+def check_details(page: dict[str, Any], *, moves: bool = False) -> list[dict[str, Any]]:
+    """Assert that an UpgradeDetail answer has every field, with its type and format. Return the tasks."""
+    assert page.keys() == {"totalSize", "detailList"}
+    assert type(page["totalSize"]) is int
+    for task in page["detailList"]:
+        of_kind = {"migrateParam", "finalAzInfoMap"} if moves else {"imageInfo"}
+        failed = {"failMessage"} if task["status"] in ("FAILED", "PARTIAL_FAILED") else set()
+        assert task.keys() == {*_STRINGS, "batchSize", "currentNodeDetail"} | of_kind | failed
+        for key in (*_STRINGS, *(of_kind - {"imageInfo"}), *failed):
+            assert type(task[key]) is str, key
+        assert type(task["batchSize"]) is int
+        assert task["status"] in ("RUNNING", "SUCCESS", "FAILED", "PARTIAL_FAILED")
+        assert _TIME.fullmatch(task["startTime"])
+        assert _TIME.fullmatch(task["endTime"] or task["startTime"])
+        assert (task["endTime"] == "") == (task["status"] == "RUNNING")
+        assert task["executeTimes"].isdecimal()
+        if not moves:
+            image = task["imageInfo"]
+            assert image.keys() == {*_IMAGE, "priority"}
+            assert {type(image[key]) for key in _IMAGE} == {str}
+            assert type(image["priority"]) is int
+            assert re.fullmatch(re.escape(image["datastoreVersion"]) + r"_[0-9.]+_[0-9]{4}", image["displayName"])
+        _check_steps(task["currentNodeDetail"])
+        names = task["totalNodes"].split(",")
+        for key in ("completedNodes", "currentNodeName", "currentBatchNodes"):
+            assert set(filter(None, task[key].split(","))) <= set(names), key
+    return page["detailList"]
+
+
+def _check_steps(steps: list[dict[str, Any]]) -> None:
+    assert [(step["order"], step["name"]) for step in steps] == [(step, step.title) for step in SubStep]
+    for step in steps:
+        assert step.keys() == {"order", *_STEP}
+        assert type(step["order"]) is int
+        assert {type(step[key]) for key in _STEP} == {str}
+        assert step["status"] in ("WAITING", "RUNNING", "SUCCESS", "FAILED")
+        waiting = step["status"] == "WAITING"
+        assert waiting == (step["beginTime"] == ""), step
+        assert (step["status"] in ("WAITING", "RUNNING")) == (step["endTime"] == ""), step
+        for key in ("beginTime", "endTime"):
+            assert not step[key] or _TIME.fullmatch(step[key])
+
+
+def check_cluster(shown: dict[str, Any]) -> dict[str, Any]:
+    """Assert that a ClusterDetail answer has the fields that clients need. Return it."""
+    assert type(shown["status"]) is str
+    assert type(shown["actions"]) is list
+    assert type(shown["actionProgress"]) is dict
+    assert shown["actions"] == list(shown["actionProgress"])
+    assert {type(value) for value in shown["actionProgress"].values()} <= {str}
+    assert "failedReason" in shown
+    assert shown["datastore"].keys() == {"type", "version", "subVersion"}
+    assert shown["instances"]
+    for node in shown["instances"]:
+        assert node.keys() == {"id", "name", "type", "status", "azCode", "ip", "specCode", "volume"}
+        assert {type(value) for key, value in node.items() if key != "volume"} == {str}
+        assert (type(node["volume"]["type"]), type(node["volume"]["size"])) == (str, int)
+    return shown

@@ -1,0 +1,124 @@
+"""Clients with open requests: event streams and long polls over ASGI, about a simulated cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+from fastapi import FastAPI
+
+from shardlift.model.requests import Credentials
+from shardlift.server.app import create_app
+from shardlift.server.auth.signing import sign
+from tests.support.api.api_client import BASE
+from tests.support.clusters.worlds import Lab, open_lab
+
+
+@dataclass
+class Client:
+    """Opens a stream, and reads it like a browser."""
+
+    app: FastAPI
+    path: str
+    headers: Mapping[str, str]
+    status: int = 0
+    sent: dict[str, str] = field(default_factory=dict)
+    raw: bytes = b""
+    done: bool = False
+    takes: asyncio.Event = field(default_factory=asyncio.Event)
+    gone: asyncio.Event = field(default_factory=asyncio.Event)
+    news: asyncio.Condition = field(default_factory=asyncio.Condition)
+
+    async def run(self) -> None:
+        asked = False
+
+        async def receive() -> dict[str, Any]:
+            nonlocal asked
+            if not asked:
+                asked = True
+                return {"type": "http.request", "body": b"", "more_body": False}
+            await self.gone.wait()
+            return {"type": "http.disconnect"}
+
+        async def send(message: Mapping[str, Any]) -> None:
+            await self.takes.wait()
+            async with self.news:
+                if message["type"] == "http.response.start":
+                    self.status = message["status"]
+                    self.sent = {key.decode(): value.decode() for key, value in message["headers"]}
+                else:
+                    self.raw += message.get("body", b"")
+                    self.done = not message.get("more_body", False)
+                self.news.notify_all()
+
+        path, _, query = self.path.partition("?")
+        named = [(key.lower().encode(), value.encode()) for key, value in self.headers.items()]
+        scope = {
+            "type": "http", "asgi": {"version": "3.0", "spec_version": "2.3"}, "http_version": "1.1", "method": "GET",
+            "scheme": "http", "path": path, "raw_path": path.encode(), "query_string": query.encode(), "root_path": "",
+            "headers": named, "client": ("127.0.0.1", 1), "server": ("shardlift.test", 80), "state": {},
+        }  # fmt: skip
+        await self.app(scope, receive, send)  # type: ignore[arg-type]
+
+    @property
+    def events(self) -> list[tuple[str, str, dict[str, Any]]]:
+        """Return (name, id, data) of each event."""
+        found = []
+        for block in self.raw.decode().split("\n\n")[:-1]:
+            lines = [line.partition(": ")[::2] for line in block.split("\n")]
+            event = dict(lines)
+            if "data" in event:
+                found.append((event["event"], event.get("id", ""), json.loads(event["data"])))
+        return found
+
+    async def until(self, name: str, count: int = 1) -> list[tuple[str, str, dict[str, Any]]]:
+        async with asyncio.timeout(20_000), self.news:
+            await self.news.wait_for(lambda: sum(one[0] == name for one in self.events) >= count)
+        return self.events
+
+
+@dataclass
+class StreamingApi:
+    lab: Lab
+    app: FastAPI
+    mine: Credentials
+    open_clients: list[asyncio.Task[None]] = field(default_factory=list)
+
+    def client(
+        self, path: str, *, takes: bool = True, who: Credentials | None = None, signed: bool = False, **headers: str
+    ) -> Client:
+        who = who or self.mine
+        sent = {"X-Auth-Token": who.token}
+        if signed:
+            sent = sign("GET", BASE + path, ak=who.ak, sk=who.sk, now=self.lab.clock.now())
+        sent |= {key.replace("_", "-"): value for key, value in headers.items()}
+        client = Client(self.app, path, sent)
+        if takes:
+            client.takes.set()
+        self.open_clients.append(asyncio.create_task(client.run()))
+        return client
+
+    @property
+    def streams(self) -> int:
+        return len(self.app.state.waiting)
+
+    async def all_closed(self) -> None:
+        async with asyncio.timeout(20_000):
+            await asyncio.gather(*self.open_clients)
+        assert self.streams == 0
+
+
+@asynccontextmanager
+async def streaming_api(home: Path, **more: Any) -> AsyncIterator[StreamingApi]:
+    async with open_lab(home, **more) as lab:
+        mine = await lab.service.create_project("mine")
+        own = replace(lab.cluster, project_id=mine.project_id)
+        await lab.service.store.remove_cluster(lab.cluster.id)
+        await lab.service.store.add_cluster(own)
+        lab.cluster = own
+        yield StreamingApi(lab, create_app(lab.service, clock=lab.clock), mine)

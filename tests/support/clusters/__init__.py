@@ -1,0 +1,1 @@
+"""Simulated and fake clusters, and sample data."""

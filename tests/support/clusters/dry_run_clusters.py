@@ -1,0 +1,143 @@
+"""Clusters for tests of the dry run, and a simple judge of its moves that shares no code with the dry run."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, defaultdict
+from dataclasses import replace
+
+from shardlift.model import ClusterSettings, InstanceType, Move, Node, NodeSeen, Plan, ShardCopy, Strategy, Version
+from shardlift.planning.rules.rule_input import RuleInput
+from tests.support.clusters.observations import CLUSTER, NEW, copy, index, member, seen
+
+ROUTING = "index.routing.allocation."
+AWARE = {"cluster.routing.allocation.awareness.attributes": "zone"}
+
+
+def many(names: list[str], zones: int) -> tuple[tuple[Node, ...], tuple[NodeSeen, ...]]:
+    """Return the nodes as Shardlift and as the cluster sees them, spread over `zones` zones.
+
+    Each disk has 1,000 bytes, of which a tenth is used.
+    """
+    nodes = tuple(
+        Node(
+            id=name,
+            cluster_id=CLUSTER.id,
+            name=name,
+            instance_type=InstanceType.ESS,
+            roles=(),
+            zone=f"zone-{at % zones}",
+            address="127.0.0.1",
+            http_port=9200,
+            transport_port=9300,
+            image_id=CLUSTER.image_id,
+        )
+        for at, name in enumerate(names)
+    )
+    members = tuple(
+        member(node.name, address=f"10.0.0.{at}:9300", attributes={"zone": node.zone}) for at, node in enumerate(nodes)
+    )
+    return nodes, members
+
+
+def large_cluster(*, nodes: int, copies: int, kind: str, strategy: Strategy = Strategy.DRAIN) -> RuleInput:
+    """Return a cluster whose indices have five shards and one replica, on neighbouring nodes."""
+    names = [f"node-{at:03}" for at in range(nodes)]
+    known, members = many(names, 3)
+    members = tuple(replace(one, disk_total_bytes=10_000, disk_available_bytes=9_000) for one in members)
+    shards = tuple(
+        copy(
+            names[(at + number) % nodes],
+            primary=number == 0,
+            index=f"index-{at // 5}",
+            shard=at % 5,
+            size_bytes=5 + at % 11,
+        )
+        for at in range(copies // 2)
+        for number in range(2)
+    )
+    settings = {"limited": {f"{ROUTING}total_shards_per_node": "2"}, "segment": {"index.replication.type": "SEGMENT"}}
+    indices = tuple(
+        index(name, primaries=5, settings=settings.get(kind, {})) for name in sorted({one.index for one in shards})
+    )
+    observed = seen(
+        nodes=members,
+        elected=names[-1],
+        shards=shards,
+        indices=indices,
+        settings=ClusterSettings(persistent=AWARE if kind == "aware" else {}),
+    )
+    return RuleInput(seen=observed, cluster=replace(CLUSTER, nodes=known), image=NEW, strategy=strategy)
+
+
+class Naive:
+    """Judges each move by the settings alone. `wrong` has the illegal moves, with reasons.
+
+    It sees only moves. If a node still holds copies when the next node's turn comes, it cannot know what happened to
+    them. Then it stops judging (`ended`).
+    """
+
+    def __init__(self, rule_input: RuleInput, plan: Plan) -> None:
+        self.rule_input = rule_input
+        self.order = [node.name for node in plan.nodes]
+        self.members = {node.name: node for node in rule_input.seen.nodes}
+        self.where: dict[tuple[str, int], dict[str, ShardCopy]] = defaultdict(dict)
+        for one in rule_input.seen.shards:
+            if one.node is not None:
+                self.where[one.group][one.node] = one
+        self.used = {node.name: node.disk_used_bytes or 0 for node in rule_input.seen.nodes}
+        self.count = Counter(one.node for one in rule_input.seen.shards)
+        self.of_index = Counter((one.index, one.node) for one in rule_input.seen.shards)
+        self.indices = {one.name: one for one in rule_input.seen.indices}
+        self.at = 0
+        self.moves = 0
+        self.ended = False
+        self.wrong: list[tuple[Move, str]] = []
+
+    def move(self, move: Move) -> None:
+        self.moves += 1
+        while self.order[self.at] != move.source and not self.ended:
+            self.ended = self.count[self.order[self.at]] > 0
+            done = self.order[self.at]
+            self.members[done] = replace(self.members[done], id="new", version=Version(3, 4, 0))
+            self.at += 1
+        if self.ended:
+            return
+        why = self.objection(move)
+        if why:
+            self.wrong.append((move, why))
+        moved = self.where[move.index, move.shard].pop(move.source)
+        self.where[move.index, move.shard][move.target] = moved
+        for name, sign in ((move.source, -1), (move.target, 1)):
+            self.used[name] += sign * (moved.size_bytes or 0)
+            self.count[name] += sign
+            self.of_index[move.index, name] += sign
+
+    def objection(self, move: Move) -> str:
+        """Return why the move is illegal now, or an empty string."""
+        group = self.where[move.index, move.shard]
+        settings, target = self.indices[move.index].settings, self.members[move.target]
+        limit, total = settings.get(f"{ROUTING}total_shards_per_node"), target.disk_total_bytes
+        reasons = {
+            "same shard": move.target in group,
+            "version": self._version_forbids(move, group),
+            "shards limit": limit is not None and self.of_index[move.index, move.target] >= int(limit),
+            "require": settings.get(f"{ROUTING}require.zone") not in {None, target.attributes["zone"]},
+            "exclude": target.name in settings.get(f"{ROUTING}exclude._name", "").split(","),
+            "disk": self.used[target.name] + (group[move.source].size_bytes or 0) > 0.85 * (total or 0),
+            "awareness": self._zones_forbid(move, group),
+        }
+        return ", ".join(why for why, forbids in reasons.items() if forbids)
+
+    def _version_forbids(self, move: Move, group: dict[str, ShardCopy]) -> bool:
+        target = self.members[move.target]
+        primary = next(name for name, one in group.items() if one.primary)
+        return target.release < self.members[primary].release
+
+    def _zones_forbid(self, move: Move, group: dict[str, ShardCopy]) -> bool:
+        if not self.rule_input.seen.settings.persistent.get(next(iter(AWARE))):
+            return False
+        zone = {name: one.attributes["zone"] for name, one in self.members.items()}
+        zones = {*zone.values()}
+        held = sum(zone[name] == zone[move.target] for name in group if name != move.source)
+        return held + 1 > math.ceil((self.indices[move.index].replicas + 1) / len(zones))

@@ -1,0 +1,187 @@
+"""Observations for tests of rules and planner: a healthy cluster, and changes to it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from datetime import UTC, datetime
+
+from shardlift.model import (
+    ClusterSettings,
+    CopyState,
+    Deprecation,
+    EngineKind,
+    Finding,
+    Health,
+    HealthSeen,
+    HostReport,
+    IndexSeen,
+    Installed,
+    NodeSeen,
+    Observation,
+    Readiness,
+    Severity,
+    ShardCopy,
+    Strategy,
+    TaskKind,
+    Version,
+    VotingSeen,
+)
+from shardlift.planning.rules.rule_input import RuleInput
+from tests.support.clusters.worlds import NEW, OLD, make_cluster
+
+CLUSTER = make_cluster("p" * 32, 3, ("zone-a",))
+NAMES = tuple(node.name for node in CLUSTER.nodes)
+AWARENESS = "cluster.routing.allocation.awareness."
+HOST = HostReport(
+    installed=Installed("deb", "opensearch", "2.19.4", "installed"),
+    masked=False,
+    enabled=True,
+    home="/usr/share/opensearch",
+    config="/etc/opensearch",
+    start_timeout_s=900,
+    drop_ins=(),
+    certificates=(("certs/node.pem", 4e9),),
+    java="/usr/share/opensearch/jdk/bin/java",
+    java_version="21.0.5",
+    free=(("/", 10**11),),
+    interferes=(),
+    plugins=(),
+    extra_plugins=(),
+    keystore="plain",
+    edited=("opensearch.yml",),
+    held=True,
+    pinned="",
+    source_problem="",
+    offered=("2.19.4", str(NEW.version)),
+)
+
+
+def member(name: str, version: str = "2.19.4", **more: object) -> NodeSeen:
+    node = NodeSeen(
+        name=name,
+        id=f"id-{name}",
+        ephemeral_id=f"e-{name}",
+        address=f"10.{name[-3]}",
+        engine=EngineKind.OPENSEARCH,
+        version=Version.parse(version),
+        roles=frozenset({"data", "cluster_manager"}),
+        attributes={"zone": "zone-a"},
+        plugins=(),
+        disk_total_bytes=1000,
+        disk_available_bytes=900,
+        cpu_percent=5,
+        load_1m=0.1,
+        processors=2,
+        search_queue=0,
+        write_queue=0,
+    )
+    return replace(node, **more)  # type: ignore[arg-type]
+
+
+def copy(node: str | None, *, primary: bool, index: str = "books", **more: object) -> ShardCopy:
+    state = CopyState.UNASSIGNED if node is None else CopyState.STARTED
+    made = ShardCopy(index=index, shard=0, primary=primary, state=state, node=node, size_bytes=10)
+    return replace(made, **more)  # type: ignore[arg-type]
+
+
+def index(name: str = "books", **more: object) -> IndexSeen:
+    made = IndexSeen(
+        name=name,
+        created_on=Version(2, 19, 4),
+        created_by=EngineKind.OPENSEARCH,
+        primaries=1,
+        replicas=1,
+        closed=False,
+        settings={},
+    )
+    return replace(made, **more)  # type: ignore[arg-type]
+
+
+def seen(**more: object) -> Observation:
+    healthy = Observation(
+        at=datetime.now(UTC),
+        health=HealthSeen(Health.GREEN, 3, 3, 2, 0, 0, 0, 0, timed_out=False),
+        nodes=tuple(member(name) for name in NAMES),
+        elected=NAMES[0],
+        shards=(copy(NAMES[0], primary=True), copy(NAMES[1], primary=False)),
+        indices=(index(),),
+        settings=ClusterSettings(),
+        voting=None,
+        running_snapshots=0,
+        snapshotted=frozenset(),
+    )
+    found = replace(healthy, **more)  # type: ignore[arg-type]
+    if "voting" in more:
+        return found
+    votes = frozenset(node.id for node in found.nodes if node.master_eligible)
+    return replace(found, voting=VotingSeen(votes, frozenset()))
+
+
+def rule_input(strategy: Strategy = Strategy.DRAIN, **more: object) -> RuleInput:
+    """Return the rule input of a healthy cluster. `more`: other values for its fields, or for the observation's."""
+    own = {key: more.pop(key) for key in list(more) if key in RuleInput.__dataclass_fields__}
+    base = RuleInput(seen=seen(**more), cluster=CLUSTER, image=NEW, strategy=strategy)
+    return replace(base, **own)  # type: ignore[arg-type]
+
+
+def to_elasticsearch_9(*found: Deprecation, **more: object) -> RuleInput:
+    """Return the rule input of a cluster of 8.19.0 that is to go to 9.2.4. `found`: what its own check reports."""
+    es = EngineKind.ELASTICSEARCH
+    base: dict[str, object] = {
+        "nodes": tuple(member(name, "8.19.0", engine=es, roles=frozenset({"data", "master"})) for name in NAMES),
+        "indices": (index(created_by=es, created_on=Version(8, 19, 0)),),
+        "image": replace(NEW, engine=es, version=Version(9, 2, 4)),
+        "readiness": Readiness(deprecations=found),
+    }
+    return rule_input(**(base | more))
+
+
+def with_roles(*roles: str, **more: object) -> RuleInput:
+    """Return the rule input of three nodes with these roles, for example `data_hot+master`."""
+    nodes = tuple(member(name, roles=frozenset(own.split("+"))) for name, own in zip(NAMES, roles, strict=True))
+    return rule_input(nodes=nodes, **more)
+
+
+def moved(to_zones: dict[int, str], forced: str | None, replicas: int = 2, first: str = "zone-a") -> RuleInput:
+    """Return the rule input of a change of zones.
+
+    The first node is in the zone `first`. The other two, and a node unknown to Shardlift, are in zone-b. `to_zones`:
+    the new zones of nodes, by their position. `forced`: the zones of forced awareness.
+    """
+    zones = zip((*NAMES, "stranger-9-1"), (first, "zone-b", "zone-b", "zone-b"), strict=True)
+    nodes = tuple(member(name, attributes={"zone": zone}) for name, zone in zones)
+    settings = ClusterSettings({AWARENESS + "attributes": "zone", AWARENESS + "force.zone.values": forced})
+    return rule_input(
+        nodes=nodes,
+        settings=settings,
+        indices=(index(replicas=replicas),),
+        shards=tuple(copy(name, primary=name == NAMES[0]) for name in NAMES),
+        kind=TaskKind.AZ_MIGRATION,
+        image=OLD,
+        chosen=frozenset(NAMES[at] for at in to_zones),
+        to_zones={NAMES[at]: zone for at, zone in to_zones.items()},
+    )
+
+
+def rules_of(findings: Iterable[Finding], severity: Severity | None = None) -> set[str]:
+    """Return the rules that have a finding, of this severity or of any."""
+    return {finding.rule for finding in findings if severity in {None, finding.severity}}
+
+
+__all__ = [
+    "AWARENESS",
+    "CLUSTER",
+    "NAMES",
+    "NEW",
+    "OLD",
+    "copy",
+    "index",
+    "member",
+    "moved",
+    "rule_input",
+    "rules_of",
+    "seen",
+    "to_elasticsearch_9",
+    "with_roles",
+]

@@ -1,0 +1,416 @@
+"""A simulated cluster behind a real service and database, and ways to run, crash and check its tasks."""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from shardlift.config.settings import Settings
+from shardlift.execution.executor import Event
+from shardlift.model import (
+    Cluster,
+    ClusterStatus,
+    EngineKind,
+    Image,
+    InstanceType,
+    Node,
+    StepStatus,
+    Strategy,
+    Task,
+    TaskStatus,
+)
+from shardlift.model.requests import UpgradeRequest
+from shardlift.service.opening import open_service
+from shardlift.service.service import Service
+from shardlift.simulator.backend import SimBackend
+from shardlift.simulator.build import build_world, sim_image
+from shardlift.simulator.parts import MIB, IndexSpec
+from shardlift.simulator.world import World
+from shardlift.store import postgresql
+from shardlift.store.database import Database
+from shardlift.store.sqlite import SqliteDatabase, connect
+from shardlift.store.synchronous import SynchronousConnection
+from shardlift.system.clock import Clock
+from shardlift.trials.time import VirtualClock, VirtualLoop
+from shardlift.work.runner import Runner
+from tests.support.clusters.fast_clock import FastClock
+from tests.support.databases.empty_database import copy_database
+from tests.support.databases.postgresql import InstantConnection, url_of
+
+
+class Crash(BaseException):
+    """Ends a run as `kill -9` would: no code catches it."""
+
+
+OLD, NEW = sim_image("2.19.4"), sim_image("3.4.0")
+EACH_STRATEGY = pytest.mark.parametrize("strategy", list(Strategy))
+Observer = Callable[[Event], None]
+Fault = Callable[[str, str, str], None]
+
+
+class LabInterceptor:
+    """Calls the lab's `fault` before and after each effect."""
+
+    def __init__(self) -> None:
+        self.fault: Fault = lambda _when, _what, _where: None
+
+    async def before(self, call: str, where: str, *, effect: bool) -> None:
+        if effect:
+            self.fault("before", call, where)
+
+    async def after(self, call: str, where: str, *, effect: bool) -> None:
+        if effect:
+            self.fault("after", call, where)
+
+
+class _NoGate:
+    def before(self) -> None: ...
+
+    def committed(self) -> None: ...
+
+
+def once(event: Event, act: Callable[[], object] | BaseException) -> Observer:
+    """Return an observer that calls or raises `act` when this event comes first."""
+    left = [act]
+
+    def observe(seen: Event) -> None:
+        if seen == event and left:
+            now = left.pop()
+            if isinstance(now, BaseException):
+                raise now
+            now()
+
+    return observe
+
+
+@dataclass
+class Lab:
+    """One cluster of a simulated world behind a real service.
+
+    It calls `fault(when, what, where)` before and after each change of cluster or host. The call may raise.
+    """
+
+    service: Service
+    world: World
+    cluster: Cluster
+    clock: Clock
+    _interceptor: LabInterceptor
+
+    @property
+    def fault(self) -> Fault:
+        return self._interceptor.fault
+
+    @fault.setter
+    def fault(self, fault: Fault) -> None:
+        self._interceptor.fault = fault
+
+    @asynccontextmanager
+    async def on_home(self, home: Path) -> AsyncIterator[Lab]:
+        """Yield the same cluster behind the service of another home."""
+        settings = self.service.settings.model_copy(update={"home": home})
+        virtual = isinstance(self.clock, VirtualClock)
+        async with _service(settings, self.service.backend, self.clock, virtual=virtual) as service:  # type: ignore[arg-type]  # it is the lab's
+            yield replace(self, service=service)
+
+    async def submit(self, strategy: Strategy = Strategy.DRAIN, **more: object) -> Task:
+        request = UpgradeRequest(cluster_id=self.cluster.id, image=NEW.id, strategy=strategy, **more)  # type: ignore[arg-type]
+        return await self.service.upgrade(request)
+
+    async def crash_everywhere(self, task_id: str, *, not_at: Collection[str] = ()) -> tuple[set[object], int]:
+        """Crash once at each event, and once before and after each effect, all in one task.
+
+        Return these points, and the number of crashes. `not_at`: nodes that need no crashes, because others are alike.
+        """
+        met: set[object] = set()
+
+        def crash_once(point: object) -> None:
+            if point not in met and not any(name in str(point) for name in not_at):
+                met.add(point)
+                raise Crash
+
+        self.fault = lambda *point: crash_once(point)
+        crashes = 0
+        while (await self.service.task(task_id)).status is TaskStatus.RUNNING:
+            try:
+                await self.drive(crash_once)
+            except Crash:
+                crashes += 1
+            assert crashes < 1000, "the task must come to an end"
+        self.fault = lambda *_point: None
+        return met, crashes
+
+    async def drive(self, observer: Observer = lambda _event: None) -> Task:
+        """Work on the cluster's tasks until the end, or until `observer` raises. Return the newest task.
+
+        Clients write documents all the time.
+        """
+
+        def observe(event: Event) -> None:
+            self.world.write()
+            observer(event)
+
+        try:
+            await self.runner(observe).finish()
+        except Crash:
+            # The next process does this once the lock of the home proves that this one is dead.
+            await self.service.leases.reap("test:")
+            raise
+        return (await self.service.tasks(self.cluster.id)).items[0]
+
+    def runner(self, observer: Observer = lambda _event: None) -> Runner:
+        service = self.service
+        return Runner(
+            service.store,
+            service.leases,
+            backend=service.backend,
+            settings=service.settings,
+            clock=self.clock,
+            observer=observer,
+        )
+
+    async def finish(self, task: Task, observer: Observer = lambda _event: None) -> Task:
+        """Drive the upgrade to its end, and assert its success. Return the task."""
+        await self.drive(observer)
+        return await self.assert_upgraded(task.id)
+
+    async def crash_at(self, *event: object) -> Task:
+        """Drive until this event (what, node, order), and crash there. Return the newest task.
+
+        Tests that have their answer by then end here, because the rest of the task costs time and proves nothing.
+        """
+        with pytest.raises(Crash):
+            await self.drive(once(Event(*event), Crash()))  # type: ignore[arg-type]
+        return (await self.service.tasks(self.cluster.id)).items[0]
+
+    @asynccontextmanager
+    async def driven(self, observer: Observer = lambda _event: None) -> AsyncIterator[asyncio.Task[Task]]:
+        """Work on the cluster's tasks during the block."""
+        driving = asyncio.create_task(self.drive(observer))
+        try:
+            yield driving
+        finally:
+            driving.cancel()
+            with suppress(asyncio.CancelledError, Crash):
+                await driving
+
+    async def task(self, task: Task) -> Task:
+        return await self.service.task(task.id)
+
+    async def until_blocked(self, task: Task, words: str) -> Task:
+        """Wait until the task waits for something, and says so with these words. Return it, also if it has ended."""
+        async with asyncio.timeout(20_000):
+            while True:
+                now = await self.task(task)
+                if words in (now.blocked_by or "") or now.status is not TaskStatus.RUNNING:
+                    return now
+                await self.clock.sleep(1)
+
+    async def until_completed(self, task: Task, nodes: int) -> Task:
+        """Wait until so many nodes are upgraded. Return the task."""
+        async with asyncio.timeout(20_000):
+            while len((now := await self.task(task)).completed) < nodes:
+                await self.clock.sleep(1)
+        return now
+
+    def versions(self) -> set[str]:
+        return {str(node.version) for node in self.world.nodes.values()}
+
+    def effects_of(self, what: str) -> list[str]:
+        return [node for effect, node in self.world.effects if effect == what]
+
+    @property
+    def copied(self) -> Counter[str]:
+        """The bytes that nodes have copied, by index."""
+        copied: Counter[str] = Counter()
+        for move in self.world.recovered:
+            copied[move.copy.index] += move.total_bytes
+        return copied
+
+    @property
+    def spares(self) -> list[str]:
+        """The names of the spare nodes."""
+        return [name for name in self.world.nodes if "-spare-" in name]
+
+    @property
+    def settings(self) -> tuple[dict[str, str], dict[str, str], set[str]]:
+        """The cluster's persistent and transient settings, and its voting exclusions."""
+        return self.world.persistent, self.world.transient, self.world.voting_excluded
+
+    async def assert_success(self, task_id: str, persistent: Mapping[str, str] | None = None) -> Task:
+        """Assert that the task succeeded, lost nothing, and left only these persistent settings. Return it."""
+        task = await self.service.task(task_id)
+        assert task.status is TaskStatus.SUCCESS, task.fail_message
+        assert task.completed == task.total
+        assert all(row.status is StepStatus.SUCCESS for row in task.steps)
+        assert self.world.lost() == {}
+        assert self.settings == (persistent or {}, {}, set())
+        assert (await self.service.cluster(self.cluster.id)).busy_with is None
+        return task
+
+    def assert_no_work_twice(self) -> None:
+        twice = {pair: count for pair, count in Counter(self.world.effects).items() if count > 1}
+        assert twice == {}, "Shardlift did the same work on a host twice"
+
+    async def assert_upgraded(self, task_id: str) -> Task:
+        """Assert all that must be true after a successful upgrade, whatever crashed on the way."""
+        task = await self.assert_success(task_id)
+        self.assert_no_work_twice()
+        assert self.versions() == {"3.4.0"}
+        cluster = await self.service.cluster(self.cluster.id)
+        assert (cluster.image_id, str(cluster.version)) == (NEW.id, "3.4.0")
+        assert {node.image_id for node in cluster.nodes} == {NEW.id}
+        return task
+
+
+def make_cluster(
+    project_id: str,
+    nodes: int,
+    zones: tuple[str, ...],
+    name: str = "lab-1",
+    image: Image = OLD,
+    *,
+    data_only: int = 0,
+    masters: Sequence[str] = (),
+) -> Cluster:
+    """Return a cluster of `nodes` data nodes.
+
+    The last `data_only` of them cannot become master. `masters`: the zones of further nodes, dedicated masters. With
+    them, no data node can become master.
+    """
+    cluster_id = str(uuid.uuid4())
+    now = datetime.now(UTC)
+    data_only = nodes if masters else data_only
+
+    def node(number: int, name: str, kind: InstanceType, roles: tuple[str, ...], zone: str) -> Node:
+        return Node(
+            id=str(uuid.uuid4()),
+            cluster_id=cluster_id,
+            name=name,
+            instance_type=kind,
+            roles=roles,
+            zone=zone,
+            address=f"127.77.0.{number}",
+            http_port=9200,
+            transport_port=9300,
+            image_id=image.id,
+        )
+
+    return Cluster(
+        id=cluster_id,
+        project_id=project_id,
+        name=name,
+        engine=image.engine,
+        version=image.version,
+        image_id=image.id,
+        driver="sim",
+        strategy=Strategy.DRAIN,
+        status=ClusterStatus.AVAILABLE,
+        created_at=now,
+        updated_at=now,
+        heap_mib=512,
+        nodes=tuple(
+            node(
+                number,
+                f"{name}-ess-esn-{number}-1",
+                InstanceType.ESS,
+                ("data", "ingest") if number > nodes - data_only else (),
+                zones[number % len(zones)],
+            )
+            for number in range(1, nodes + 1)
+        )
+        + tuple(
+            node(nodes + at, f"{name}-ess-master-{at}-1", InstanceType.MASTER, (master_role(image),), zone)
+            for at, zone in enumerate(masters, 1)
+        ),
+    )
+
+
+def master_role(image: Image) -> str:
+    return "cluster_manager" if image.engine is EngineKind.OPENSEARCH else "master"
+
+
+@asynccontextmanager
+async def open_lab(
+    home: Path,
+    *,
+    nodes: int = 3,
+    zones: tuple[str, ...] = ("zone-a",),
+    indices: int = 2,
+    shards: int = 2,
+    replicas: int = 1,
+    images: tuple[Image, ...] = (OLD, NEW),
+    runs: Image = OLD,
+    data_only: int = 0,
+    masters: Sequence[str] = (),
+    **settings: object,
+) -> AsyncIterator[Lab]:
+    """Yield a cluster behind a service. In a `VirtualLoop`, waiting takes no time, elsewhere a hundredth of it."""
+    virtual = isinstance(asyncio.get_running_loop(), VirtualLoop)
+    clock: Clock = VirtualClock() if virtual else FastClock(100)
+    # Virtual hours pass in a test, and the cluster lease must not end.
+    bounds: dict[str, object] = {"cluster_lease_s": 100_000, "cluster_lease_renew_s": 20_000, "drain_timeout_s": 6000}
+    bounds["zones"] = "zone-a,zone-b,zone-c,zone-d"
+    bounds |= dict.fromkeys(("handover_timeout_s", "boot_timeout_s", "rejoin_timeout_s"), 300)
+    made = Settings(home=home, **{**bounds, **settings})  # type: ignore[arg-type]
+    cluster = make_cluster("p" * 32, nodes, zones, image=runs, data_only=data_only, masters=masters)
+    specs = [IndexSpec(f"index-{at}", shards, replicas, 100 * MIB) for at in range(indices)]
+    world = build_world(cluster, clock, indices=specs)
+    interceptor = LabInterceptor()
+    backend = SimBackend(world, images, interceptor)
+    async with _service(made, backend, clock, virtual=virtual) as service:
+        await service.store.add_project("p" * 32, "lab", clock.now())
+        await service.store.add_cluster(cluster)
+        yield Lab(service, world, cluster, clock, interceptor)
+
+
+@asynccontextmanager
+async def _service(settings: Settings, backend: SimBackend, clock: Clock, *, virtual: bool) -> AsyncIterator[Service]:
+    settings = settings.model_copy(update={"database_url": url_of(settings.home)})
+    if not virtual:
+        if not settings.database_url:
+            copy_database(settings.database_path)
+        async with open_service(settings, backend=backend, clock=clock, role="test") as service:
+            yield service
+        return
+    if settings.database_url:
+        info = postgresql.parameters(settings.database_url)
+        database: Database = postgresql.connect(settings.database_url, lambda: InstantConnection.connect(info))
+        engine = None
+    else:
+        copy_database(settings.database_path)
+        engine = _free_engines.pop() if _free_engines else _Engine()
+        database = engine.connect(settings.database_path)
+    try:
+        yield Service(database, backend, settings, clock, "test:1")
+    finally:
+        await database.close()
+        if engine is not None:
+            _free_engines.append(engine)
+
+
+class _Engine:
+    """An engine of SQLAlchemy for one database after the other. Each new one would compile all statements again."""
+
+    def __init__(self) -> None:
+        self._path = Path()
+        self._first: SqliteDatabase | None = None
+
+    def connect(self, path: Path) -> SqliteDatabase:
+        self._path = path
+        if self._first is None:
+            self._first = connect(path, lambda: SynchronousConnection(self._path, _NoGate()))
+            return self._first
+        # The last test may have left a task behind that has connected to its database again.
+        self._first._engine.sync_engine.dispose(close=False)
+        return SqliteDatabase(self._first._engine, path)
+
+
+_free_engines: list[_Engine] = []

@@ -1,0 +1,1 @@
+"""Databases of tests: empty, old and shared ones."""

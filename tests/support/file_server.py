@@ -1,0 +1,44 @@
+"""A web server for files."""
+
+from __future__ import annotations
+
+import http.server
+import threading
+from pathlib import Path
+
+from shardlift.system.tls import TlsFiles, server_context
+
+
+class FileServer:
+    """Serves a folder over HTTP, or HTTPS with a certificate. `asked` has all requests; it refuses the first `busy`."""
+
+    def __init__(self, folder: Path, tls: TlsFiles | None = None, busy: int = 0) -> None:
+        served = self
+        self.asked: list[str] = []
+
+        class Handler(http.server.SimpleHTTPRequestHandler):
+            def do_GET(self) -> None:
+                served.asked.append(self.path)
+                if len(served.asked) > busy:
+                    super().do_GET()
+                    return
+                self.send_response(429)
+                self.send_header("Retry-After", "0")
+                self.end_headers()
+
+            def log_message(self, *_: object) -> None:
+                pass
+
+        self._server = http.server.ThreadingHTTPServer(
+            ("127.0.0.1", 0), lambda *args: Handler(*args, directory=str(folder))
+        )
+        if tls is not None:
+            self._server.socket = server_context(tls).wrap_socket(self._server.socket, server_side=True)
+        self.url = f"{'http' if tls is None else 'https'}://127.0.0.1:{self._server.server_port}"
+        self._thread = threading.Thread(target=self._server.serve_forever, args=(0.05,))
+        self._thread.start()
+
+    def close(self) -> None:
+        self._server.shutdown()
+        self._thread.join()
+        self._server.server_close()

@@ -1,0 +1,1 @@
+"""Fake hosts, agents and certificates."""

@@ -1,0 +1,72 @@
+"""Run parts of the host agent on a host that a test makes: a folder, and small programs in the place of the host's."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from shardlift.hosts.agent.systemd import program
+
+_NOBODY = 65534
+
+
+class AgentShell:
+    """A shell with all functions of the agent. `folder` has what a test writes, and the functions may write there.
+
+    It never runs as root, so a mistake in a test harms nothing. `as_engine` needs no other user then.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self._start = program().decode().removesuffix('main "$@"\n')
+
+    def write(self, name: str, text: str, mode: int = 0o644) -> Path:
+        path = self.folder / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+        path.chmod(mode)
+        self._give(path)
+        return path
+
+    def program(self, name: str, script: str) -> None:
+        """Put a program in the place of the host's. It knows the folder as $HOST."""
+        self.write(f"bin/{name}", f"#!/bin/sh\n{script}\n", 0o755)
+
+    def run(self, script: str) -> str:
+        """Return what the script prints. It knows the folder as $HOST, and may call each function of the agent."""
+        before = f"HOST={self.folder} PATH={self.folder}/bin:$PATH STATE={self.folder}/state PACKAGES=$STATE/packages\n"
+        before += "export HOST\nuser=root group=root\n"
+        file = self.write("agent", f"{self._start}\n{before}{script}\n")
+        user = {"user": _NOBODY, "group": _NOBODY, "extra_groups": []} if os.geteuid() == 0 else {}
+        ended = subprocess.run(
+            ["sh", str(file)],
+            capture_output=True,
+            text=True,
+            timeout=60,
+            check=False,
+            cwd="/",
+            **user,  # type: ignore[call-overload]
+        )
+        return str(ended.stdout + ended.stderr)
+
+    def _give(self, path: Path) -> None:
+        if os.geteuid() == 0:
+            for one in (path, *path.parents):
+                if one.is_relative_to(self.folder):
+                    os.chown(one, _NOBODY, _NOBODY)
+
+
+@contextmanager
+def agent_shell() -> Iterator[AgentShell]:
+    """A host of its own. Its folder is not below pytest's, which only the user of the tests can enter."""
+    folder = Path(tempfile.mkdtemp(prefix="shardlift-agent-"))
+    folder.chmod(0o755)
+    try:
+        yield AgentShell(folder)
+    finally:
+        shutil.rmtree(folder)

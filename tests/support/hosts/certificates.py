@@ -1,0 +1,84 @@
+"""An authority that signs certificates for tests."""
+
+from __future__ import annotations
+
+import ssl
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from ipaddress import ip_address
+from pathlib import Path
+
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import (
+    BestAvailableEncryption,
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+)
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from shardlift.system.tls import TlsFiles, default_context
+
+NOW = datetime.now(UTC)
+_USES = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
+
+
+@dataclass
+class Authority:
+    """Writes its own certificate to ca.pem, and those that it signs beside it."""
+
+    folder: Path
+
+    def __post_init__(self) -> None:
+        self.key = ec.generate_private_key(ec.SECP256R1())
+        self.name = _name("test authority")
+        cert = self._builder(self.name, self.key, NOW + timedelta(days=365))
+        cert = cert.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        self.file = self.folder / "ca.pem"
+        self.file.write_bytes(cert.sign(self.key, SHA256()).public_bytes(Encoding.PEM))
+
+    def issue(
+        self,
+        prefix: str = "server",
+        until: datetime = NOW + timedelta(days=90),
+        password: bytes = b"",
+        address: str | None = "127.0.0.1",
+        *,
+        name: str = "*.example.org",
+    ) -> TlsFiles:
+        """Sign a certificate for this address and this DNS name."""
+        key = ec.generate_private_key(ec.SECP256R1())
+        addresses = [x509.IPAddress(ip_address(address))] if address else []
+        names = x509.SubjectAlternativeName([*addresses, x509.DNSName(name)])
+        made = self._builder(_name(prefix), key, until).add_extension(names, critical=False)
+        cert = made.add_extension(_USES, critical=False).sign(self.key, SHA256())
+        files = TlsFiles(self.folder / f"{prefix}.pem", self.folder / f"{prefix}.key")
+        files.cert.write_bytes(cert.public_bytes(Encoding.PEM))
+        how = BestAvailableEncryption(password) if password else NoEncryption()
+        files.key.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, how))
+        files.key.chmod(0o600)
+        return files
+
+    def _builder(self, name: x509.Name, key: ec.EllipticCurvePrivateKey, until: datetime) -> x509.CertificateBuilder:
+        return (
+            x509.CertificateBuilder()
+            .subject_name(name)
+            .issuer_name(self.name)
+            .public_key(key.public_key())
+            .serial_number(x509.random_serial_number())
+            .not_valid_before(min(NOW, until) - timedelta(days=1))
+            .not_valid_after(until)
+        )
+
+
+def trusting(authority: Path) -> ssl.SSLContext:
+    """Return the context of a client that accepts certificates of this authority, with every version of Python."""
+    context = default_context()
+    context.load_verify_locations(authority)
+    return context
+
+
+def _name(common_name: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])

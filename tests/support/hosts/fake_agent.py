@@ -1,0 +1,45 @@
+"""A fake of the host agent, for tests of what Shardlift makes of its answers."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from shardlift.hosts.ssh.driver import RemoteHosts
+from shardlift.images.catalogue import Catalogue
+from shardlift.images.store import ImageStore
+from tests.support.clusters.observations import CLUSTER
+
+
+class FakeAgent:
+    """Gives the answers of a verb one after the other, and repeats the last one. An error is raised.
+
+    A function gets the words of the call, and returns the answer.
+    """
+
+    def __init__(self, **answers: list[object]) -> None:
+        self.answers = answers
+        self.patient = self
+        self.asked: list[tuple[str, ...]] = []
+
+    def __getattr__(self, verb: str) -> Any:
+        async def call(*words: str, **_options: object) -> object:
+            self.asked.append((verb, *words))
+            left = self.answers.get(verb, [None])
+            answer = left.pop(0) if len(left) > 1 else left[0]
+            if isinstance(answer, Exception):
+                raise answer
+            return answer(*words) if callable(answer) else answer
+
+        return call
+
+    def count(self, verb: str) -> int:
+        return sum(words[0] == verb for words in self.asked)
+
+
+def remote(folder: Path, **answers: list[object]) -> tuple[FakeAgent, RemoteHosts]:
+    """Return an agent with these answers, and the hosts of CLUSTER, which all have this agent."""
+    nodes = tuple(replace(node, image_id="opensearch:2.19.4") for node in CLUSTER.nodes)
+    agent, units = FakeAgent(**answers), {node.name: "opensearch.service" for node in nodes}
+    return agent, RemoteHosts(nodes, units, lambda _address: agent, Catalogue(folder), ImageStore(folder))  # type: ignore[arg-type,return-value]

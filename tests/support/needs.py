@@ -1,0 +1,157 @@
+"""What tests need beyond .venv, how to see whether it is here, and the command that brings it.
+
+A test, a fixture or a helper calls `needs.chromium()`, which returns the program. `pytest.mark.needs("root", "git")`
+does the same for a test or a module. If it is missing, the test is skipped. With CI=true in the environment, it fails.
+`python -m tests.support.needs git chromium` prints the Debian packages that are missing, for tools/programs.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import shutil
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+
+if TYPE_CHECKING:
+    from shardlift.hosts.local.jvm import Jvm
+
+# Debian keeps the programs of servers out of an ordinary user's PATH.
+_PATH = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin:/usr/local/go/bin"
+_INSTALL = "sudo apt-get install --no-install-recommends"
+
+
+def _missing(name: str, command: str) -> None:
+    """Skip the present test, or fail it if CI=true."""
+    __tracebackhide__ = True
+    reason = f"needs {name}: {command}"
+    if os.environ.get("CI") == "true":
+        pytest.fail(reason, pytrace=False)
+    pytest.skip(reason)
+
+
+@dataclass(frozen=True)
+class Program:
+    """A program or library. `find` returns its path, or None."""
+
+    name: str
+    packages: str
+    find: Callable[[], str | None]
+
+    def __call__(self) -> str:
+        __tracebackhide__ = True
+        found = self.find()
+        if found is None:
+            _missing(self.name, f"{_INSTALL} {self.packages}")
+        return str(found)
+
+
+def _on_path(*names: str) -> Callable[[], str | None]:
+    return lambda: next(filter(None, (shutil.which(name, path=_PATH) for name in names)), None)
+
+
+def _find_postgresql() -> str | None:
+    """Return the newest server. Debian keeps it out of every PATH."""
+    found = Path("/usr/lib/postgresql").glob("*/bin/postgres")
+    newest = max(found, key=lambda path: float(path.parent.parent.name), default=None)
+    return _on_path("postgres")() if newest is None else str(newest)
+
+
+def _find_libatomic() -> str | None:
+    try:
+        return ctypes.CDLL("libatomic.so.1")._name
+    except OSError:
+        return None
+
+
+git = Program("Git", "git", _on_path("git"))
+go = Program("Go", "golang-go", _on_path("go"))
+haproxy = Program("HAProxy", "haproxy", _on_path("haproxy"))
+libatomic = Program("libatomic for Playwright", "libatomic1", _find_libatomic)
+node = Program("Node.js", "nodejs npm", lambda: _on_path("npm")() and _on_path("node")())
+openssl = Program("OpenSSL", "openssl", _on_path("openssl"))
+postgresql = Program("PostgreSQL", "postgresql", _find_postgresql)
+ssh = Program("OpenSSH's client", "openssh-client", _on_path("ssh-agent"))
+_browser = Program("Chromium", "chromium fonts-dejavu-core", _on_path("chromium", "chromium-browser", "google-chrome"))
+
+
+def chromium() -> str:
+    """Return the browser, which Playwright's driver steers."""
+    __tracebackhide__ = True
+    libatomic()
+    return _browser()
+
+
+def root() -> None:
+    __tracebackhide__ = True
+    if os.geteuid() != 0:
+        _missing("root", "run it as root, in a checkout of root's own")
+
+
+def java(reference: str) -> Jvm:
+    """Return a Java for this image. The environment brings Java 21 without the modules for development."""
+    __tracebackhide__ = True
+    from shardlift.config.settings import load_settings  # noqa: PLC0415
+    from shardlift.errors import DriverError  # noqa: PLC0415  (most runs need none of this)
+    from shardlift.hosts.local.jvm import choose, find  # noqa: PLC0415
+    from shardlift.images.catalogue import Catalogue  # noqa: PLC0415
+    from tests.engine.cluster import shared_images  # noqa: PLC0415
+
+    image = Catalogue(shared_images()).find(reference)
+    try:
+        return choose(image, find(load_settings()))
+    except DriverError as error:
+        _missing(f"a Java for {reference}", str(error.remedy))
+        raise
+
+
+_PROGRAMS = {
+    "go": (go,),
+    "node": (node,),
+    "chromium": (libatomic, _browser),
+    "git": (git,),
+    "haproxy": (haproxy,),
+    "openssl": (openssl,),
+    "postgresql": (postgresql,),
+    "ssh": (ssh,),
+}
+
+
+# ---- for pytest, which loads this module as a plugin -----------------------------------------------------------------
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line(
+        "markers", "needs(names): skipped without these programs or rights (tests/support/needs.py)"
+    )
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    __tracebackhide__ = True
+    for marker in item.iter_markers("needs"):
+        for name in marker.args:
+            for need in (root,) if name == "root" else _PROGRAMS[name]:
+                need()
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)  # below all that pytest itself writes
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> Iterator[None]:
+    """List what was missing, with the number of tests and the command that brings it."""
+    yield
+    reasons = (str(report.longrepr[2]) for report in terminalreporter.stats.get("skipped", ()))
+    counts = Counter(reason.removeprefix("Skipped: ") for reason in reasons)
+    lines = [f"  {count} x {reason}" for reason, count in counts.items() if reason.startswith("needs ")]
+    if lines:
+        terminalreporter.write_line("These tests did not run here:")
+        terminalreporter.write_line("\n".join(lines))
+
+
+if __name__ == "__main__":
+    wanted = [program for name in sys.argv[1:] for program in _PROGRAMS[name]]
+    print(*(program.packages for program in wanted if program.find() is None))

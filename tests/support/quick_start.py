@@ -1,0 +1,103 @@
+"""Runs `shardlift` as forks of one process that has imported it. The imports take most of the time of a command."""
+
+from __future__ import annotations
+
+import multiprocessing
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from types import MappingProxyType
+
+_TIMEOUT_S = 300
+FORKS = multiprocessing.get_context("forkserver")
+# Everything that a server needs, and the commands that the tests run most.
+FORKS.set_forkserver_preload(
+    [
+        "tests.engine.crashing_serve",
+        "aiosqlite",
+        "alembic.command",
+        "shardlift.cli.connection.in_process",
+        "shardlift.cli.commands.clusters",
+        "shardlift.cli.commands.page",
+        "shardlift.cli.commands.serve",
+        "shardlift.cli.commands.tasks",
+        "shardlift.cli.commands.upgrades",
+        "shardlift.simulator.backend",
+    ]
+)
+
+
+class Shardlift:
+    """A command in a process of its own, with the methods of `subprocess.Popen`. `output` gets all that it prints.
+
+    `settings` are added to the environment.
+    """
+
+    def __init__(
+        self,
+        home: Path,
+        *words: str,
+        output: Path,
+        errors: Path | None = None,
+        settings: Mapping[str, str] = MappingProxyType({}),
+    ) -> None:
+        environment = {**os.environ, "SHARDLIFT_HOME": str(home), **settings}
+        self.errors = errors or output
+        self._process = FORKS.Process(target=_run, args=(environment, words, output, self.errors), daemon=True)
+        self._process.start()
+        assert self._process.pid is not None
+        self.pid = self._process.pid
+
+    @property
+    def returncode(self) -> int | None:
+        return self._process.exitcode
+
+    def poll(self) -> int | None:
+        return self.returncode
+
+    def wait(self, timeout: float | None = None) -> int:
+        self._process.join(timeout)
+        if self._process.exitcode is None:
+            raise subprocess.TimeoutExpired("shardlift", timeout or 0)
+        return self._process.exitcode
+
+    def send_signal(self, number: signal.Signals) -> None:
+        if self._process.exitcode is None:
+            os.kill(self.pid, number)
+
+    def says(self, words: str) -> None:
+        """Wait until the messages have these words."""
+        end_s = time.monotonic() + _TIMEOUT_S
+        while words not in (said := self.errors.read_text() if self.errors.exists() else ""):
+            assert self.poll() is None, f"it ended without {words!r}:\n{said}"
+            assert time.monotonic() < end_s, f"no message has {words!r}:\n{said}"
+            time.sleep(0.02)
+
+    def kill(self) -> None:
+        self.send_signal(signal.SIGKILL)
+
+
+def command(home: Path, *words: str) -> str:
+    """Run `shardlift` with this home, and return its standard output."""
+    with tempfile.TemporaryDirectory() as folder:
+        output, errors = Path(folder) / "output", Path(folder) / "errors"
+        assert Shardlift(home, *words, output=output, errors=errors).wait(_TIMEOUT_S) == 0, errors.read_text()
+        return output.read_text()
+
+
+def _run(environment: Mapping[str, str], words: tuple[str, ...], output: Path, errors: Path) -> None:
+    from shardlift.cli.main import main  # noqa: PLC0415  (the fork has it, and the tests need not import it)
+
+    os.environ.clear()
+    os.environ.update(environment)
+    for stream, path in ((sys.stdout, output), (sys.stderr, errors)):
+        sink = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+        os.dup2(sink, stream.fileno())
+        os.close(sink)
+    sys.argv[1:] = words
+    main()
