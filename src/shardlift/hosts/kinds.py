@@ -8,14 +8,14 @@ from shardlift.model import ADOPTED, SSH
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """What holds without a look at the hosts.
+    """What is true of each cluster of one kind, without asking its hosts.
 
-    `owned`: Shardlift creates and deletes such clusters, with up to `nodes_max` nodes. It only adopts all others.
+    `created`: Shardlift creates and deletes such clusters, with up to `nodes_max` nodes. It only adopts all others.
     `real`: they have engines and data. `canary`: by default, the first node waits for approval. `sited`: only servers
     in their network reach the hosts. `by_hand`: only people can work on the hosts.
     """
 
-    owned: bool = False
+    created: bool = False
     nodes_max: int = 0
     real: bool = True
     canary: bool = False
@@ -24,17 +24,17 @@ class Kind:
 
 
 KINDS = {
-    "local": Kind(owned=True, nodes_max=200),
-    "sim": Kind(owned=True, nodes_max=1000, real=False),
+    "local": Kind(created=True, nodes_max=200),
+    "sim": Kind(created=True, nodes_max=1000, real=False),
     ADOPTED: Kind(canary=True, by_hand=True),
     SSH: Kind(canary=True, sited=True),
 }
-OWNED = tuple(name for name, kind in KINDS.items() if kind.owned)
+CREATED_KINDS = tuple(name for name, kind in KINDS.items() if kind.created)
 
 
 def kind_of(driver: str) -> Kind:
     if driver not in KINDS:
         raise UsageError(
-            f"no driver {driver!r}", field="driver", value=driver, remedy=f"choose one of: {', '.join(OWNED)}"
+            f"no driver {driver!r}", field="driver", value=driver, remedy=f"choose one of: {', '.join(CREATED_KINDS)}"
         )
     return KINDS[driver]

@@ -37,14 +37,14 @@ class RealBackend(Backend):
         self._reached: dict[tuple[str | None, str | None], ReachedHosts] = {}
 
     def engine(self, cluster: Cluster) -> RestEngine:
-        owned = kind_of(cluster.driver).owned
+        created = kind_of(cluster.driver).created
         return (
-            open_engine(cluster.nodes) if owned else open_adopted(cluster.nodes, access_of(self._encryption, cluster))
+            open_engine(cluster.nodes) if created else open_adopted(cluster.nodes, access_of(self._encryption, cluster))
         )
 
     def hosts(self, cluster: Cluster) -> Hosts:
         """Raises DriverError if this server is not in the network of the hosts."""
-        if kind_of(cluster.driver).owned:
+        if kind_of(cluster.driver).created:
             return self.local
         if self._settings.database_url and kind_of(cluster.driver).sited and cluster.site != self._settings.site:
             raise DriverError(
@@ -88,7 +88,7 @@ class RealBackend(Backend):
     def target(self, cluster: Cluster, ref: str) -> Image:
         """Adopted hosts also install releases that no catalogue has."""
         named = release(ref, cluster.engine)
-        return (not kind_of(cluster.driver).owned and host_release(named, self.images())) or self.image(named)
+        return (not kind_of(cluster.driver).created and host_release(named, self.images())) or self.image(named)
 
 
 def _renamed(url: str, names: Mapping[str, str]) -> str:

@@ -243,7 +243,7 @@ class Service:
     async def forget(self, cluster: Cluster, *, force: bool = False) -> None:
         """Forget an adopted cluster, which goes on as it is. Raises BusyError while a task runs on it."""
         note("cluster.forget", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
-        if kind_of(cluster.driver).owned:
+        if kind_of(cluster.driver).created:
             raise UsageError(
                 f"Shardlift itself has created the cluster {cluster.name}",
                 field="cluster",
@@ -520,7 +520,7 @@ def _remedies(report: CheckReport) -> str:
 def _may_delete(cluster: Cluster) -> None:
     """Raise UsageError for an adopted cluster."""
     note("cluster.delete", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
-    if not kind_of(cluster.driver).owned:
+    if not kind_of(cluster.driver).created:
         raise UsageError(
             f"Shardlift cannot delete {cluster.name}, because it has only adopted this cluster",
             field="cluster",

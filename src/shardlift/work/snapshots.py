@@ -205,7 +205,7 @@ class Snapshots:
                 f"there is a snapshot {name!r} already", field="name", value=name, remedy="choose another name"
             )
         await self._require_room(cluster, names, name)
-        if kind_of(cluster.driver).owned:
+        if kind_of(cluster.driver).created:
             await self._add_repository(cluster, engine)
         # The note comes first: if the answer is lost or we crash, an automatic snapshot must still expire.
         await self._kept.write_note(cluster.id, name, about, names)
@@ -308,7 +308,7 @@ def _require_unneeded(snapshot: SnapshotSeen, mounts: Sequence[Mount]) -> None:
 
 async def _repository(cluster: Cluster, engine: Engine, *, writes: bool = False) -> str:
     """Return the repository of the cluster. Raises NoRepositoryError, with `writes` also for a read-only one."""
-    if kind_of(cluster.driver).owned:
+    if kind_of(cluster.driver).created:
         return REPOSITORY
     found = await engine.repositories()
     own = own_repository(found, cluster.snapshots.bucket)

@@ -46,7 +46,7 @@ def pull_for(client: Client, cluster: str, image: str) -> None:
     """Download the image for a following upgrade of real nodes. The upgrade itself would do it silently."""
     found = client.get("clusters", cluster, states=False)
     kind = kind_of(found["driver"])
-    if not (kind.owned and kind.real) or found["busy_with"] is not None:
+    if not (kind.created and kind.real) or found["busy_with"] is not None:
         return
     image = release(image, found["engine"])
     if client.get("images", image)["pulled"]:

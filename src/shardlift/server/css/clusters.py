@@ -169,7 +169,7 @@ def _failed_reason(cluster: Cluster, task: Task | None, seen: Presence) -> Faile
 
 
 def _instances(cluster: Cluster, task: Task | None, seen: Presence) -> list[Instance]:
-    made = f"heap-{cluster.heap_mib}m" if kind_of(cluster.driver).owned else "adopted"
+    made = f"heap-{cluster.heap_mib}m" if kind_of(cluster.driver).created else "adopted"
     return [
         _instance(node, _instance_status(cluster, node, task, seen), made, seen.disk_bytes.get(node.name, 0))
         for node in cluster.nodes

@@ -185,7 +185,7 @@ class Adoption:
 
         `keep`: store them. Without an answer, or while a task runs, the cluster stays as it is.
         """
-        if kind_of(cluster.driver).owned or cluster.busy_with is not None:
+        if kind_of(cluster.driver).created or cluster.busy_with is not None:
             return cluster
         try:
             async with self._backend.engine(cluster) as engine:
@@ -200,7 +200,7 @@ class Adoption:
 
     def as_it_runs(self, cluster: Cluster, members: Sequence[NodeSeen]) -> Cluster:
         """Return the cluster with the releases of these members, if it is adopted and idle."""
-        if kind_of(cluster.driver).owned or cluster.busy_with is not None:
+        if kind_of(cluster.driver).created or cluster.busy_with is not None:
             return cluster
         by_name = {member.name: member for member in members}
         nodes = tuple(self._running(cluster, node, by_name.get(node.name)) for node in cluster.nodes)
@@ -300,7 +300,7 @@ class Adoption:
             known = await self._store.cluster(name, project_id)
         except NotFoundError:
             return None
-        if kind_of(known.driver).owned:
+        if kind_of(known.driver).created:
             raise UsageError(
                 f"Shardlift itself has created the cluster {name}",
                 field="name",

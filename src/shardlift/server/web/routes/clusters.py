@@ -61,8 +61,8 @@ async def show_cluster(visit: Visit, name: str) -> Response:
         tasks = (await service.tasks(cluster.id, limit=_TASKS_SHOWN)).items
         past = [(one, standings.image_of(service, cluster, one.image_id)) for one in tasks]
         rights = {"may_act": visit.acts, "may_remove": visit.may(_removing(cluster)), "is_owner": visit.may(Role.OWNER)}
-        rows, owned = node_rows(standing, survey), kind_of(cluster.driver).owned
-        return shown("cluster.html", **values, **rights, lead=lead, rows=rows, past=past, owned=owned)
+        rows, created = node_rows(standing, survey), kind_of(cluster.driver).created
+        return shown("cluster.html", **values, **rights, lead=lead, rows=rows, past=past, created=created)
 
     return await live_page(visit, render)
 
@@ -187,28 +187,28 @@ async def rebuild(visit: Visit, name: str, image: str = "") -> Response:
 
 def _removing(cluster: Cluster) -> Role:
     """Return who may remove the cluster, as in the API."""
-    return Role.ADMINISTRATOR if kind_of(cluster.driver).owned else Role.OWNER
+    return Role.ADMINISTRATOR if kind_of(cluster.driver).created else Role.OWNER
 
 
 @router.get("/clusters/{name}/remove")
 async def ask_to_remove(visit: Visit, name: str) -> HTMLResponse:
     cluster = await visit.cluster(name)
     visit.require(_removing(cluster))
-    return page(visit, shown("remove.html", cluster=cluster, owned=kind_of(cluster.driver).owned, form=Form({})))
+    return page(visit, shown("remove.html", cluster=cluster, created=kind_of(cluster.driver).created, form=Form({})))
 
 
 @router.post("/clusters/{name}/remove")
 async def remove(visit: Visit, name: str) -> Response:
     cluster, form = await visit.cluster(name), Form(visit.form)
     visit.require(_removing(cluster))
-    owned = kind_of(cluster.driver).owned
+    created = kind_of(cluster.driver).created
     try:
         form.require_name(cluster.name)
-        if owned:
+        if created:
             job = Job(f"Shardlift deletes {cluster.name}", f"/clusters/{cluster.id}", lambda _: "/")
             return await follow(visit, await visit.service.begin_delete(cluster), job)
         await visit.service.forget(cluster)
     except ShardliftError as error:
         form.refuse(visit, error, "confirm")
-        return page(visit, shown("remove.html", cluster=cluster, owned=owned, form=form), status=form.status)
+        return page(visit, shown("remove.html", cluster=cluster, created=created, form=form), status=form.status)
     return done(visit, "/")

@@ -182,7 +182,7 @@ async def _approval(visit: Visitor, standing: Standing) -> dict[str, Any]:
 
     found = await service.monitor.kept(("canary", task.id), ask, FRESH_S)
     log = found.logs.get(node.name, ()) if found is not None and visit.acts else ()
-    login = "" if kind_of(cluster.driver).owned else " --user NAME"
+    login = "" if kind_of(cluster.driver).created else " --user NAME"
     return {
         "node": node,
         "rows": list(compared(standing, node.name, found)),

@@ -120,7 +120,7 @@ def _repairs(standing: Standing) -> Iterator[Todo]:
     if not nodes:
         yield Todo("Ask the cluster why it has no place for these shards", code="GET _cluster/allocation/explain")
         return
-    if kind_of(cluster.driver).owned:
+    if kind_of(cluster.driver).created:
         yield Todo("See whether the engines run", code=command("shardlift cluster show {}", cluster.name))
     else:
         where = names.some(nodes) if standing.down else "a host"
@@ -135,7 +135,7 @@ def _repairs(standing: Standing) -> Iterator[Todo]:
         offers = single if standing.down and len(nodes) <= _TODO_MAX else [(Markup("Start the nodes"), url)]
         buttons = tuple(Button(label, there, post=True, main=not at) for at, (label, there) in enumerate(offers))
         yield Todo("Remove the cause, then start the engine", buttons=buttons)
-    if standing.down and not kind_of(cluster.driver).owned and cluster.busy_with is None:
+    if standing.down and not kind_of(cluster.driver).created and cluster.busy_with is None:
         again_url = f"/add?{urlencode({'name': cluster.name})}"
         yield Todo(
             "Has it left for good?", text('Then <a href="{}">add the cluster again</a>, with the same name.', again_url)

@@ -334,7 +334,7 @@ class _Teller:
 
     def _remedies(self, row: StepRow) -> tuple[Todo, ...]:
         cluster, names = self.standing.cluster, self.standing.names
-        if (option := _OPTION.search(cause_of(row))) and not kind_of(cluster.driver).owned:
+        if (option := _OPTION.search(cause_of(row))) and not kind_of(cluster.driver).created:
             files = f"{self.standing.config}/jvm.options"
             find = command("sudo grep -rn -e {} {} {}", option[1].lstrip("+-"), files, f"{files}.d/")
             find = find if self.standing.config else ""
