@@ -97,7 +97,7 @@ class Machine:
     calls: list[str] = field(default_factory=list)
 
     def held(self) -> AbstractAsyncContextManager[Lease]:
-        return self.lab.service._maker.owned(self.lab.cluster.id)
+        return self.lab.service.leases.held(self.lab.cluster.id)
 
     async def take(self) -> Lease:
         """Let the other process take the lease as soon as it can."""

@@ -66,7 +66,7 @@ class Nights:
         lab.world.clock = self.calendar
         service = lab.service
         self.snapshots = Snapshots(
-            SnapshotStore(service.store.database), service.store, service.backend, self.calendar, service._maker.owned
+            SnapshotStore(service.store.database), service.store, service.backend, self.calendar, service.leases.held
         )
 
     async def cluster(self) -> Cluster:
@@ -231,7 +231,7 @@ async def test_a_snapshot_whose_answer_was_lost_is_still_automatic(fast_home: Pa
 
 async def test_no_snapshot_begins_if_a_task_began_while_it_waited_for_the_lease(fast_home: Path) -> None:
     async with open_lab(fast_home) as lab:
-        async with lab.service._maker.owned(lab.cluster.id):
+        async with lab.service.leases.held(lab.cluster.id):
             creating = asyncio.create_task(lab.service.snapshots.create(lab.cluster, "by-hand"))
             await asyncio.sleep(1)
             await lab.service.upgrade(UpgradeRequest(lab.cluster.id, NEW.id))

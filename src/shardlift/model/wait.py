@@ -12,7 +12,7 @@ from shardlift.text.printed import command
 
 
 class WaitKind(StrEnum):
-    """What a wait is about. HOST: a person has to work on a host.
+    """What a wait is about. HOST: a person has to work on a host. PREPARE: hosts get ready, and no node has stopped.
 
     OTHER: something that needs no person, such as copies that move or a node that starts.
     """
@@ -23,6 +23,7 @@ class WaitKind(StrEnum):
     GATES = "gates"
     WINDOW = "window"
     QUEUE = "queue"
+    PREPARE = "prepare"
     HOP_BLOCKED = "hop_blocked"
     HOP_FAILED = "hop_failed"
     OTHER = "other"

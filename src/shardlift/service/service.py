@@ -74,7 +74,7 @@ from shardlift.store.database import Database
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import HookStore
 from shardlift.store.keys import KeyStore
-from shardlift.store.leases import Lease, Leases, going_on
+from shardlift.store.leases import Lease, Leases, despite_late_renewals
 from shardlift.store.sessions import SessionStore
 from shardlift.store.snapshots import SnapshotStore
 from shardlift.store.store import Store, require_free, require_idle
@@ -124,6 +124,7 @@ class Service:
             clock,
             owner,
             settings.cluster_lease_s,
+            renew_s=settings.cluster_lease_renew_s,
             project_max=settings.project_clusters_max,
             sites=self.sites,
         )
@@ -136,16 +137,16 @@ class Service:
         self._maker = ClusterMaker(
             self.store, self.leases, backend, settings, clock, site=self.sites[1] if self.sites else ""
         )
-        self.adoption = Adoption(self.store, backend, kept.encryption, clock, settings, owned=self._maker.owned)
-        self.rebuilder = IndexRebuilder(self.store, backend, clock, self.operations, self._maker.owned)
-        self.snapshots = Snapshots(SnapshotStore(database), self.store, backend, clock, self._maker.owned)
+        self.adoption = Adoption(self.store, backend, kept.encryption, clock, settings, held=self.leases.held)
+        self.rebuilder = IndexRebuilder(self.store, backend, clock, self.operations, self.leases.held)
+        self.snapshots = Snapshots(SnapshotStore(database), self.store, backend, clock, self.leases.held)
         self.upgrade_paths = UpgradePaths(
             self.store, backend, clock, self._submit, self._control.abort, rebuilder=self.rebuilder,
             snapshots=self.snapshots,
         )  # fmt: skip
-        self.spare_hosts = SpareHosts(self.store, backend, kept.encryption, self._maker.owned)
+        self.spare_hosts = SpareHosts(self.store, backend, kept.encryption, self.leases.held)
         self._node_work = NodeWork(self.store, backend, settings, clock, self.adoption, self.spare_hosts, self._submit)
-        self.repairs = Repairs(self.store, backend, self._maker.owned)
+        self.repairs = Repairs(self.store, backend, self.leases.held)
 
     def runner(self, **more: Any) -> Runner:
         """Return what runs the tasks of this service. `more`: options of `Runner`."""
@@ -253,10 +254,10 @@ class Service:
         await require_idle(self.store.database, cluster)
 
         async def attempt() -> None:
-            async with self._maker.owned(cluster.id) as lease:
+            async with self.leases.held(cluster.id) as lease:
                 await self.adoption.forget(cluster, lease, force=force)
 
-        await going_on(attempt)
+        await despite_late_renewals(attempt)
 
     async def clusters(
         self, project_id: str | None = None, *, start: int = 1, limit: int | None = None
@@ -322,7 +323,7 @@ class Service:
             with self.activities.recording(cluster.id):
                 return await check_intent(self.backend, self.clock, cluster, image, intent)
         _require_ssh(cluster, self.backend.hosts(cluster))
-        return await going_on(lambda: self._rehearse(cluster, image, intent))
+        return await despite_late_renewals(lambda: self._rehearse(cluster, image, intent))
 
     async def _rehearse(self, cluster: Cluster, image: Image, intent: Intent) -> CheckReport:
         async with self._alone_on_hosts(cluster) as lease:
@@ -376,7 +377,7 @@ class Service:
 
     async def _submit(self, cluster: Cluster, image: Image, intent: Intent, keep: Keep) -> Task:
         require_free(cluster)
-        task = await going_on(lambda: self._admit(cluster, image, intent, keep))
+        task = await despite_late_renewals(lambda: self._admit(cluster, image, intent, keep))
         note(ACTION_OF[intent.kind], task_id=task.id)
         return await self.store.task(task.id)
 
@@ -400,7 +401,7 @@ class Service:
     @asynccontextmanager
     async def _alone_on_hosts(self, cluster: Cluster) -> AsyncIterator[Lease | None]:
         """Let no other request prepare hosts over SSH at the same time: their rehearsals would end each other."""
-        async with self._maker.owned(cluster.id) if self.backend.hosts(cluster).inspects else nullcontext() as lease:
+        async with self.leases.held(cluster.id) if self.backend.hosts(cluster).inspects else nullcontext() as lease:
             with self.activities.recording(cluster.id):
                 yield lease
 

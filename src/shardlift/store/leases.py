@@ -6,7 +6,7 @@ A claim increases the epoch. Each journal write checks the epoch, and before eac
 The owner stops trusting the lease earlier than the row says, so two processes never both believe that they own it.
 
 On a busy machine, a renewal can come later than that. SQLite can be read at any moment, so the owner then reads the row
-instead of its clock, and goes on. With PostgreSQL it stops, and `going_on` begins the work again.
+instead of its clock, and goes on. With PostgreSQL it stops, and `despite_late_renewals` begins the work again.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
@@ -23,7 +23,7 @@ from typing import Any, TypeVar
 import structlog
 from sqlalchemy import Float, Integer, Select, Subquery, bindparam, case, func, or_, select, update
 
-from shardlift.errors import FencedError, ShardliftError
+from shardlift.errors import BusyError, FencedError, ShardliftError
 from shardlift.store.database import Database
 from shardlift.store.tables import UtcTime, cluster, setting_change, task
 from shardlift.system.clock import Clock
@@ -40,6 +40,7 @@ _TRUSTED = 0.75
 _RELEASE_TRIES = 4
 # While its renewal is late, the owner reads the row this often. Whoever takes such a lease waits until it has done so.
 _LATE_LOOK_S, _TAKEOVER_WAIT_S = 0.1, 0.5
+_RELEASED_S, _CLAIM_POLL_S = 3.0, 0.5
 _LATE_MAX = 4  # times that one request begins again
 _STILL_OURS = "SELECT 1 FROM cluster WHERE id = :id AND epoch = :epoch AND lease_owner = :owner AND lease_until > 0"
 
@@ -179,7 +180,11 @@ class Lease:
         return LateRenewalError(f"{lost}: the database has not confirmed it in time", remedy=remedy)
 
 
-async def going_on(work: Callable[[], Awaitable[_T]]) -> _T:
+Held = Callable[[str], AbstractAsyncContextManager[Lease]]
+"""`Leases.held`."""
+
+
+async def despite_late_renewals(work: Callable[[], Awaitable[_T]]) -> _T:
     """Do work that takes a lease, and begin it again if a late renewal has stopped it. It must bear being repeated."""
     for _ in range(_LATE_MAX):
         try:
@@ -202,6 +207,7 @@ class Leases:
         owner: str,
         lease_s: float,
         *,
+        renew_s: float = 2.0,
         project_max: int = 20,
         sites: tuple[str, ...] | None = None,
     ) -> None:
@@ -209,6 +215,7 @@ class Leases:
         self._clock = clock
         self._owner = owner
         self._lease_s = lease_s
+        self._renew_s = renew_s
         self._project_max = project_max
         self._with_work = _WITH_WORK if sites is None else _WITH_WORK.where(cluster.c.site.in_(sites))
         self._seen: dict[str, _Sighting] = {}
@@ -309,6 +316,31 @@ class Leases:
                 lease.trusted_until_s = before_s + self._lease_s * _TRUSTED
             else:
                 lease.lost = lease.taken = True
+
+    async def wait_for(self, cluster_id: str) -> Lease | None:
+        """Claim the lease, and wait long enough for that of a killed process to end. None if its holder is alive."""
+        end_s = self._clock.elapsed_s() + self._lease_s + _RELEASED_S
+        mark: int | None = None
+        while True:  # ends by the clock
+            lease = await self.claim(cluster_id)
+            left_s = end_s - self._clock.elapsed_s()
+            if lease is not None or left_s <= 0:
+                return lease
+            mark = await self._database.wait_change(mark, min(left_s, _CLAIM_POLL_S))
+
+    @asynccontextmanager
+    async def held(self, cluster_id: str) -> AsyncIterator[Lease]:
+        """Hold the lease while the body runs, for a request. Raises BusyError if other work keeps it."""
+        lease = await self.wait_for(cluster_id)
+        if lease is None:
+            raise BusyError(
+                "another process works on this cluster",
+                field="cluster",
+                value=cluster_id,
+                remedy="wait until it has finished, then try again",
+            )
+        async with self.kept(lease, self._renew_s):
+            yield lease
 
     @asynccontextmanager
     async def kept(self, lease: Lease, renew_s: float) -> AsyncIterator[Lease]:

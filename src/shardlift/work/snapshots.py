@@ -10,8 +10,8 @@ from __future__ import annotations
 import asyncio
 import re
 import uuid
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Collection, Sequence
+from contextlib import asynccontextmanager
 from datetime import timedelta
 
 import structlog
@@ -25,7 +25,7 @@ from shardlift.hosts.protocol import Owner, able
 from shardlift.model import FREQUENCIES, Cluster, Snapshot, SnapshotSeen, SnapshotSettings, SnapshotState, parse_period
 from shardlift.model.backups import REPOSITORY, Mount, own_repository
 from shardlift.model.values import listed
-from shardlift.store.leases import Lease
+from shardlift.store.leases import Held
 from shardlift.store.snapshots import AutomaticSnapshots, Note, SnapshotStore
 from shardlift.store.store import Store, require_free
 from shardlift.system.clock import Clock
@@ -44,22 +44,20 @@ _RATE = re.compile(r"-1|\d{1,4}([kmgtp]?b|[kmgtp])?", re.IGNORECASE)
 
 _log = structlog.get_logger(__name__)
 
-Owned = Callable[[str], AbstractAsyncContextManager[Lease]]
-
 
 class NoRepositoryError(RefusedError):
     """The cluster's nodes have no folder that snapshots may go to, or nobody has said which repository takes them."""
 
 
 class Snapshots:
-    """The snapshots of all clusters. `owned` takes a cluster's lease: nobody else acts on the cluster meanwhile."""
+    """The snapshots of all clusters. `held` takes a cluster's lease: nobody else acts on the cluster meanwhile."""
 
-    def __init__(self, kept: SnapshotStore, store: Store, backend: Backend, clock: Clock, owned: Owned) -> None:
+    def __init__(self, kept: SnapshotStore, store: Store, backend: Backend, clock: Clock, held: Held) -> None:
         self._kept = kept
         self._store = store
         self._backend = backend
         self._clock = clock
-        self._owned = owned
+        self._held = held
         self._told: dict[str, str] = {}
 
     async def list(self, cluster: Cluster) -> tuple[Snapshot, ...]:
@@ -280,7 +278,7 @@ class Snapshots:
     async def _acting(self, cluster: Cluster) -> AsyncIterator[Engine]:
         """The cluster's engine, with the right to change something. Raises BusyError when another has that right."""
         require_free(cluster)
-        async with self._owned(cluster.id):
+        async with self._held(cluster.id):
             require_free(await self._store.cluster(cluster.id))  # a task may have begun while we waited for the lease
             async with self._backend.engine(cluster) as engine:
                 yield engine

@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import uuid
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
@@ -21,7 +20,7 @@ from shardlift.service.clusters.existing import cluster_of
 from shardlift.store.encryption import Encryption, key_ids
 from shardlift.store.hooks import access_of, seal_access
 from shardlift.store.journal import Journal
-from shardlift.store.leases import Lease, going_on
+from shardlift.store.leases import Held, Lease, despite_late_renewals
 from shardlift.store.store import Store, require_idle
 from shardlift.system.clock import Clock
 from shardlift.text.printed import command, named
@@ -68,13 +67,13 @@ class OtherClusterError(UsageError):
 
 
 class Adoption:
-    """Adopts and forgets clusters. `owned` takes a cluster's lease."""
+    """Adopts and forgets clusters. `held` takes a cluster's lease."""
 
     def __init__(
         self, store: Store, backend: Backend, encryption: Encryption, clock: Clock, settings: Settings, *,
-        owned: Callable[[str], AbstractAsyncContextManager[Lease]],
+        held: Held,
     ) -> None:  # fmt: skip
-        self._owned = owned
+        self._held = held
         self._store = store
         self._backend = backend
         self._encryption = encryption
@@ -132,7 +131,7 @@ class Adoption:
         )
         if other is not None:
             await require_idle(self._store.database, other)  # at once: the lease of a task would keep us waiting
-            await going_on(lambda: self._supplant(other, cluster))
+            await despite_late_renewals(lambda: self._supplant(other, cluster))
         elif before is None:
             await self._store.add_cluster(cluster)
         else:
@@ -173,7 +172,7 @@ class Adoption:
         return "" if shared else "no node of this one has the name and the address of one of its nodes"
 
     async def _supplant(self, other: Cluster, cluster: Cluster) -> None:
-        async with self._owned(other.id) as lease:
+        async with self._held(other.id) as lease:
             await self._require_restored(
                 other, lease, f"run `{command('shardlift cluster forget {} --force', other.name)}`"
             )

@@ -5,14 +5,13 @@ from __future__ import annotations
 import asyncio
 import re
 import uuid
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 
 import structlog
 
 from shardlift.config.settings import Settings
 from shardlift.engine.protocol import Engine
-from shardlift.errors import BusyError, DriverError, EngineError, NotFoundError, ShardliftError, UsageError
+from shardlift.errors import DriverError, EngineError, NotFoundError, ShardliftError, UsageError
 from shardlift.execution.backend import Backend
 from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.protocol import Owner, able
@@ -22,7 +21,7 @@ from shardlift.service.tasks.moves import ZONE
 from shardlift.simulator.clusters import layout
 from shardlift.store.codec import spare_from
 from shardlift.store.journal import Journal
-from shardlift.store.leases import SPARE, Lease, Leases, going_on
+from shardlift.store.leases import SPARE, Lease, Leases, despite_late_renewals
 from shardlift.store.store import Store, begin_removal, require_available, require_idle, set_created
 from shardlift.system.clock import Clock
 from shardlift.text.printed import command
@@ -35,8 +34,6 @@ _SHORTEST = 4  # the rule of CSS for clusters that it creates
 _WITH_DATA = {InstanceType.ESS, InstanceType.COLD}
 _JOIN_POLL_S = 5.0
 _ROUND_S = 0.3
-_GIVEN_BACK_S = 3.0
-_CLAIM_POLL_S = 0.5
 # As CSS has them. No public text names its client nodes.
 _NODE_NAMES = {
     InstanceType.ESS: "{}-ess-esn-{}-1",
@@ -122,7 +119,7 @@ class ClusterMaker:
         A new cluster that fails is removed. If an earlier call for the same name was killed, this one continues it.
         Then a failure removes nothing, because clients may have used the nodes since.
         """
-        return await going_on(lambda: self._create(request))
+        return await despite_late_renewals(lambda: self._create(request))
 
     async def _create(self, request: CreateCluster) -> Cluster:
         validate(request)
@@ -134,7 +131,7 @@ class ClusterMaker:
         if cluster is None:
             cluster = await self._lay_out(request, image, driver)
             await self._store.add_cluster(cluster)
-        async with self.owned(cluster.id) as lease:
+        async with self._leases.held(cluster.id) as lease:
             try:
                 status = (await self._store.cluster(cluster.id)).status
                 if status is ClusterStatus.CREATING:
@@ -154,12 +151,12 @@ class ClusterMaker:
 
         Raises BusyError while a task runs on it. The lease is held throughout, and no task can begin meanwhile.
         """
-        await going_on(lambda: self._delete(cluster))
+        await despite_late_renewals(lambda: self._delete(cluster))
 
     async def _delete(self, cluster: Cluster) -> None:
         await require_idle(self._store.database, cluster)  # before we wait for a lease that the task's runner holds
         driver = able(self._backend.hosts(cluster), Owner, "delete nodes")
-        async with self.owned(cluster.id) as lease:
+        async with self._leases.held(cluster.id) as lease:
             await begin_removal(self._store.database, cluster, self._clock.now())
             changes = await Journal(self._store.database, lease).open_changes()
             spares = [spare_from(change.ours) for change in changes if change.kind == SPARE]
@@ -280,30 +277,6 @@ class ClusterMaker:
             f"the nodes did not form a green cluster within {bound_s:.0f} s:\n{tails}",
             remedy="see the nodes' logs above, or raise SHARDLIFT_BOOT_TIMEOUT_S",
         )
-
-    async def _claimed(self, cluster_id: str) -> Lease | None:
-        """Wait for the lease: long enough for that of a killed process to run out. None if its holder is alive."""
-        end_s = self._clock.elapsed_s() + self._settings.cluster_lease_s + _GIVEN_BACK_S
-        mark: int | None = None
-        while True:  # ends by the clock
-            lease = await self._leases.claim(cluster_id)
-            left_s = end_s - self._clock.elapsed_s()
-            if lease is not None or left_s <= 0:
-                return lease
-            mark = await self._store.database.wait_change(mark, min(left_s, _CLAIM_POLL_S))
-
-    @asynccontextmanager
-    async def owned(self, cluster_id: str) -> AsyncIterator[Lease]:
-        lease = await self._claimed(cluster_id)
-        if lease is None:
-            raise BusyError(
-                "another process works on this cluster",
-                field="cluster",
-                value=cluster_id,
-                remedy="wait until it has finished, then try again",
-            )
-        async with self._leases.kept(lease, self._settings.cluster_lease_renew_s):
-            yield lease
 
 
 def _planned(request: CreateCluster) -> list[tuple[str, InstanceType, str]]:

@@ -10,10 +10,9 @@ from shardlift.execution.backend import Backend
 from shardlift.hosts.at_once import on_each
 from shardlift.hosts.protocol import Driver, able
 from shardlift.model import ALLOCATION_ENABLE, Cluster, Task, TaskStatus
-from shardlift.store.leases import going_on
+from shardlift.store.leases import Held, despite_late_renewals
 from shardlift.store.store import Store, require_free
 from shardlift.text.readable import some
-from shardlift.work.snapshots import Owned
 
 
 def left_half_done(task: Task | None) -> tuple[str, ...]:
@@ -22,12 +21,12 @@ def left_half_done(task: Task | None) -> tuple[str, ...]:
 
 
 class Repairs:
-    """`owned` takes a cluster's lease: nobody else acts on the cluster meanwhile."""
+    """`held` takes a cluster's lease: nobody else acts on the cluster meanwhile."""
 
-    def __init__(self, store: Store, backend: Backend, owned: Owned) -> None:
+    def __init__(self, store: Store, backend: Backend, held: Held) -> None:
         self._store = store
         self._backend = backend
-        self._owned = owned
+        self._held = held
 
     async def start_nodes(self, cluster: Cluster, names: Sequence[str]) -> None:
         """Start the engines of these nodes, unless they run. Does not wait until they have joined."""
@@ -35,10 +34,10 @@ class Repairs:
         if unknown := sorted({*names} - {node.name for node in cluster.nodes}):
             raise NotFoundError(f"cluster {cluster.name} has no node {unknown[0]!r}", remedy="choose one of its nodes")
         require_free(cluster)
-        await going_on(lambda: self._start_nodes(cluster, names))
+        await despite_late_renewals(lambda: self._start_nodes(cluster, names))
 
     async def _start_nodes(self, cluster: Cluster, names: Sequence[str]) -> None:
-        async with self._owned(cluster.id):
+        async with self._held(cluster.id):
             require_free(await self._store.cluster(cluster.id))
             newest = (await self._store.newest_tasks([cluster.id])).get(cluster.id)
             if half := [name for name in left_half_done(newest) if name in names]:
@@ -53,10 +52,10 @@ class Repairs:
         """Switch on the allocation of shards, as the remedy of the rule `allocation_enabled` does."""
         note("cluster.allocation", project_id=cluster.project_id, cluster_id=cluster.id)
         require_free(cluster)
-        await going_on(lambda: self._allow_allocation(cluster))
+        await despite_late_renewals(lambda: self._allow_allocation(cluster))
 
     async def _allow_allocation(self, cluster: Cluster) -> None:
-        async with self._owned(cluster.id), self._backend.engine(cluster) as engine:
+        async with self._held(cluster.id), self._backend.engine(cluster) as engine:
             require_free(await self._store.cluster(cluster.id))
             settings = await engine.settings(defaults=True)
             if (settings.effective(ALLOCATION_ENABLE) or "all").lower() == "all":

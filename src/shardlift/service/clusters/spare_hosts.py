@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, replace
 
 from shardlift.access.audit import note
@@ -14,18 +13,18 @@ from shardlift.model import Cluster
 from shardlift.service.tasks.moves import ZONE
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import access_of, seal_access
-from shardlift.store.leases import Lease, going_on
+from shardlift.store.leases import Held, despite_late_renewals
 from shardlift.store.store import Store, set_access
 
 
 @dataclass(frozen=True)
 class SpareHosts:
-    """Registers spare hosts. `owned`: returns the cluster lease, because moves of nodes change the same data."""
+    """Registers spare hosts. `held`: returns the cluster lease, because moves of nodes change the same data."""
 
     _store: Store
     _backend: Backend
     _encryption: Encryption
-    _owned: Callable[[str], AbstractAsyncContextManager[Lease]]
+    _held: Held
 
     def of(self, cluster: Cluster) -> Mapping[str, str]:
         """Return the zone of each spare host."""
@@ -52,7 +51,7 @@ class SpareHosts:
             raise UsageError(
                 f"{host} is the host of {taken.name}", field="host", value=host, remedy="register a host without a node"
             )
-        return await going_on(lambda: self._change(cluster, lambda known: {**known, host: zone}))
+        return await despite_late_renewals(lambda: self._change(cluster, lambda known: {**known, host: zone}))
 
     async def remove(self, cluster: Cluster, host: str) -> Mapping[str, str]:
         """Forget a spare host. Changes nothing there."""
@@ -73,7 +72,7 @@ class SpareHosts:
     async def _change(
         self, cluster: Cluster, change: Callable[[Mapping[str, str]], Mapping[str, str]]
     ) -> Mapping[str, str]:
-        async with self._owned(cluster.id):
+        async with self._held(cluster.id):
             present = await self._store.cluster(cluster.id)
             hosts = change(self.of(present))
             access = replace(access_of(self._encryption, present), spare_hosts=dict(hosts))

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Iterable
 from http import HTTPStatus
 
 import structlog
@@ -16,7 +15,7 @@ from shardlift.execution.backend import Backend
 from shardlift.model import Cluster, ClusterStatus, Image, Rebuild, ReindexPlan
 from shardlift.planning.paths.reindexing import mark_of, plan_rebuilds, too_old, useless
 from shardlift.service.operations import Operation, Operations, Progress
-from shardlift.store.leases import Lease, going_on
+from shardlift.store.leases import Held, despite_late_renewals
 from shardlift.store.store import Store, require_free
 from shardlift.system.clock import Clock
 from shardlift.text.printed import command
@@ -26,8 +25,6 @@ _AGAIN_S, _LOOK_S = 30.0, 300.0
 
 _log = structlog.get_logger(__name__)
 
-Owned = Callable[[str], AbstractAsyncContextManager[Lease]]
-
 
 def require_right_to_rebuild() -> None:
     """Raise NotPermittedError unless the caller may rebuild indices, or let an upgrade path do that."""
@@ -35,14 +32,14 @@ def require_right_to_rebuild() -> None:
 
 
 class IndexRebuilder:
-    """Rebuilds indices as operations. `owned` takes a cluster's lease: nobody else acts on the cluster meanwhile."""
+    """Rebuilds indices as operations. `held` takes a cluster's lease: nobody else acts on the cluster meanwhile."""
 
-    def __init__(self, store: Store, backend: Backend, clock: Clock, operations: Operations, owned: Owned) -> None:
+    def __init__(self, store: Store, backend: Backend, clock: Clock, operations: Operations, held: Held) -> None:
         self._store = store
         self._backend = backend
         self._clock = clock
         self._operations = operations
-        self._owned = owned
+        self._held = held
 
     async def plan(self, cluster: Cluster, image: Image) -> ReindexPlan:
         """Return the indices that the image cannot open. Changes nothing.
@@ -91,14 +88,16 @@ class IndexRebuilder:
     def _begin(self, cluster: Cluster, rebuilds: Iterable[Rebuild]) -> Operation:
         wanted = tuple(rebuilds)
         return self._operations.begin(
-            "cluster.reindex", cluster.name, lambda progress: going_on(lambda: self._run(cluster, wanted, progress))
+            "cluster.reindex",
+            cluster.name,
+            lambda progress: despite_late_renewals(lambda: self._run(cluster, wanted, progress)),
         )
 
     async def _run(self, cluster: Cluster, rebuilds: tuple[Rebuild, ...], progress: Progress) -> None:
         """Rebuild one index after the other. If one fails, the others still follow."""
         failures: list[ShardliftError] = []
         progress.stage(f"waiting until nothing else works on {cluster.name}")
-        async with self._owned(cluster.id) as lease, self._backend.engine(cluster) as engine:
+        async with self._held(cluster.id) as lease, self._backend.engine(cluster) as engine:
             require_free(await self._store.cluster(cluster.id))  # a task may have begun while we waited for the lease
             work = Reindexing(engine, self._backend.clock(cluster, self._clock), lease.check, progress.copied)
             for number, one in enumerate(rebuilds, 1):
