@@ -32,7 +32,7 @@ from shardlift.server.web.render import shown
 from shardlift.server.web.views import words
 from shardlift.server.web.views.choices import choices
 from shardlift.server.web.views.cluster import Survey, compared, node_rows
-from shardlift.server.web.views.history import Deed
+from shardlift.server.web.views.history import AuditRecord
 from shardlift.server.web.views.lead import must_act, users
 from shardlift.server.web.views.nodes import picture
 from shardlift.server.web.views.overview import overview
@@ -67,8 +67,8 @@ def plain(markup: object) -> str:
     return html.unescape(re.sub(r"<[^>]+>", "", str(markup))).replace("\xa0", " ")
 
 
-def lead(one: Standing, *deeds: Deed):
-    return task_lead(one, deeds, may_act=True)
+def lead(one: Standing, *records: AuditRecord):
+    return task_lead(one, records, may_act=True)
 
 
 def test_the_end_is_one_time_and_not_a_range() -> None:
@@ -94,7 +94,9 @@ def test_the_first_node_has_an_end_by_its_bytes() -> None:
 
 
 def test_everybody_sees_that_somebody_has_asked_for_a_pause() -> None:
-    found = task_lead(standing(STEPS + 3, paused=True), [Deed(START, "ann", "pause", accepted=True)], may_act=False)
+    found = task_lead(
+        standing(STEPS + 3, paused=True), [AuditRecord(START, "ann", "pause", accepted=True)], may_act=False
+    )
     assert plain(found.headline) == "books pauses after data-2, as ann asked"
 
 

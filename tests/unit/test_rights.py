@@ -35,7 +35,7 @@ from tests.unit.test_docs import rows
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 LEVELS = ["anybody", "guest", "viewer", "project", "administrator", "owner"]
-STATED = {deed: row[0] for row in rows("docs/security.md", "|".join(LEVELS)) for deed in row[2].split("; ")}
+STATED = {right: row[0] for row in rows("docs/security.md", "|".join(LEVELS)) for right in row[2].split("; ")}
 OLD_ES, NEW_ES = "elasticsearch:7.17.28", "elasticsearch:9.2.8"
 
 
@@ -106,7 +106,7 @@ async def stored(world: World) -> object:
     return rows | {"session": None, "access_key": [{**row, "last_used_at": None} for row in rows["access_key"]]}
 
 
-async def test_each_route_has_a_deed_and_each_deed_a_level(api: ApiClient) -> None:
+async def test_each_route_has_a_right_and_each_right_a_level(api: ApiClient) -> None:
     routes = iter_route_contexts(create_app_with_faults(api.service).routes)
     served = {(method, route.path) for route in routes for method in route.methods}
     assert sorted(served - {(call.method, call.path) for call in CALLS}) == [], (
@@ -116,14 +116,14 @@ async def test_each_route_has_a_deed_and_each_deed_a_level(api: ApiClient) -> No
     assert [
         str(one) for one in CALLS if not any(one.method == m and re.fullmatch(p, one.path) for m, p in patterns)
     ] == []
-    assert {call.deed for call in CALLS} == STATED.keys()
+    assert {call.right for call in CALLS} == STATED.keys()
 
 
 @pytest.mark.parametrize("level", LEVELS)
 async def test_each_route_lets_in_whom_the_manual_names(own: World, level: str) -> None:
     names, caller = await names_in(own), await caller_of(own, level)
     doors = {"guest": {"page"}, "owner": {"page", "native"}}.get(level, {"page", "native", "css"})
-    allowed = [one for one in CALLS if LEVELS.index(STATED[one.deed]) <= LEVELS.index(level) and one.door in doors]
+    allowed = [one for one in CALLS if LEVELS.index(STATED[one.right]) <= LEVELS.index(level) and one.door in doors]
     before = await stored(own)
     let_in = [str(one) for one in CALLS if one not in allowed and not is_refusal(await caller.send(one, names))]
     assert (let_in, await stored(own)) == ([], before)

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
-_DEEDS = {
+_ROUTES = {
     "sign in": """
         GET /sign-in; POST /sign-in; GET /sign-in/provider; GET /sign-in/return; GET /enter/{link}
         GET /assets/{name}; GET /icons/{state}.svg""",
@@ -103,7 +103,7 @@ _BEGINNINGS = {"A": "/api/v1", "C": "/v1.0/{project_id}/clusters/{cluster_id}"}
 
 @dataclass(frozen=True)
 class Call:
-    deed: str
+    right: str
     method: str
     path: str
     body: dict[str, Any]
@@ -119,10 +119,10 @@ class Call:
 
 
 def _calls() -> Iterator[Call]:
-    for deed, lines in _DEEDS.items():
+    for right, lines in _ROUTES.items():
         for line in lines.strip().replace(";", "\n").splitlines():
             method, path, *body = line.split(maxsplit=2)
-            yield Call(deed, method, _BEGINNINGS.get(path[0], "/") + path[1:], json.loads(*body or ["{}"]))
+            yield Call(right, method, _BEGINNINGS.get(path[0], "/") + path[1:], json.loads(*body or ["{}"]))
 
 
 CALLS = tuple(_calls())

@@ -27,7 +27,7 @@ from shardlift.server.web.views import history
 from shardlift.server.web.views.choices import choices, in_a_terminal, next_node
 from shardlift.server.web.views.cluster import compared, marked, worth_reading
 from shardlift.server.web.views.cluster_lead import idle_lead, path_lead, too_old, trouble_lead
-from shardlift.server.web.views.history import LIMITS, Deed
+from shardlift.server.web.views.history import LIMITS, AuditRecord
 from shardlift.server.web.views.lead import Button, Lead
 from shardlift.server.web.views.nodes import picture
 from shardlift.server.web.views.standing import Standing, Work
@@ -42,20 +42,26 @@ from shardlift.watching.monitor import FRESH_S, OLD_S
 
 router = APIRouter()
 
-_DEEDS_MAX = 200
+_RECORDS_MAX = 200
 _PLAIN = {"approve", "pause", "resume", "retry", "abort"}
 _CHANGES = {"remove_gates": PolicyChange(gates={}), "remove_windows": PolicyChange(windows=[])}
 
 
-async def deeds_of(service: Service, task: Task) -> list[Deed]:
+async def records_of(service: Service, task: Task) -> list[AuditRecord]:
     """Return what people have done to the task, the newest first."""
     return [
-        Deed.of(row) for row in (await service.audit.list(task.project_id, limit=_DEEDS_MAX, task_id=task.id)).items
+        AuditRecord.of(row)
+        for row in (await service.audit.list(task.project_id, limit=_RECORDS_MAX, task_id=task.id)).items
     ]
 
 
 async def task_lead_of(
-    service: Service, standing: Standing, *, may_act: bool, may_rebuild: bool = False, deeds: list[Deed] | None = None
+    service: Service,
+    standing: Standing,
+    *,
+    may_act: bool,
+    may_rebuild: bool = False,
+    records: list[AuditRecord] | None = None,
 ) -> Lead:
     """Return the main card of the work on a cluster. Its trouble comes first, unless the task explains that."""
     work, task, path = standing.work, standing.task, standing.path
@@ -72,7 +78,7 @@ async def task_lead_of(
         indices = len(old.rebuilds) + len(old.findings) if old else None
         return path_lead(standing, goal, may_act=may_act, may_rebuild=may_rebuild, old_indices=indices)
     assert task is not None, "all other work has one"
-    return task_lead(standing, await deeds_of(service, task) if deeds is None else deeds, may_act=may_act)
+    return task_lead(standing, await records_of(service, task) if records is None else records, may_act=may_act)
 
 
 async def old_indices(service: Service, standing: Standing) -> ReindexPlan | None:
@@ -110,7 +116,7 @@ async def _values(visit: Visitor, task_id: str, *, may_act: bool) -> dict[str, A
     """Return what the page of a task and its report share."""
     service = visit.service
     standing, task = await _standing(visit, task_id)
-    deeds, changes = await deeds_of(service, task), await changes_of(service.store.database, task.id)
+    records, changes = await records_of(service, task), await changes_of(service.store.database, task.id)
     guess_s: tuple[float, ...] = ()
     if standing.work is Work.WINDOW and task.begun_at is None:
         node_s = await standings.usual_restart_s(service, standing.cluster)
@@ -119,10 +125,10 @@ async def _values(visit: Visitor, task_id: str, *, may_act: bool) -> dict[str, A
         "task": task,
         "may_act": may_act,
         "lead": await task_lead_of(
-            service, standing, may_act=may_act, may_rebuild=may_act and visit.may(Role.ADMINISTRATOR), deeds=deeds
+            service, standing, may_act=may_act, may_rebuild=may_act and visit.may(Role.ADMINISTRATOR), records=records
         ),
         "picture": picture(standing, task, guess_s),
-        "moments": history.moments(standing, task, deeds),
+        "moments": history.moments(standing, task, records),
         "rules": list(history.rules(task)),
         "changes": changes,
         "settings": history.settings_now(task, changes),

@@ -14,7 +14,7 @@ from shardlift.store.audit import AuditRow
 from shardlift.store.journal import SettingChange
 
 _BEGINS = {"upgrade", "route.begin", "restart", "replace", "az_migrate"}
-_DEEDS = {
+_ACTIONS = {
     "approve": "approved the first node",
     "pause": "asked for a pause",
     "resume": "resumed it",
@@ -38,7 +38,7 @@ LIMITS = {
 
 
 @dataclass(frozen=True, slots=True)
-class Deed:
+class AuditRecord:
     """A record of the audit log about a task."""
 
     at: datetime
@@ -51,7 +51,7 @@ class Deed:
         return self.action in _BEGINS
 
     @classmethod
-    def of(cls, row: AuditRow) -> Deed:
+    def of(cls, row: AuditRow) -> AuditRecord:
         return cls(row.at, actor(row), row.action, row.outcome == ACCEPTED)
 
 
@@ -68,14 +68,16 @@ class Moment:
     text: str
 
 
-def moments(standing: Standing, task: Task, deeds: Iterable[Deed]) -> list[Moment]:
+def moments(standing: Standing, task: Task, records: Iterable[AuditRecord]) -> list[Moment]:
     """Return what has happened, the newest first: begin and end of each node, failures, and what people have done."""
     noun, names, found = NOUNS[task.kind], standing.names, []
-    for deed in deeds:
-        did = f"started the {noun}" if deed.begins else _DEEDS.get(deed.action, f"requested {deed.action}")
-        said = text("{} {}{}", deed.who, did, "" if deed.accepted else ", but it was refused")
+    for record in records:
+        did = f"started the {noun}" if record.begins else _ACTIONS.get(record.action, f"requested {record.action}")
+        said = text("{} {}{}", record.who, did, "" if record.accepted else ", but it was refused")
         found.append(
-            Moment(task.created_at if deed.begins else deed.at, State.UNKNOWN if deed.accepted else State.BAD, said)
+            Moment(
+                task.created_at if record.begins else record.at, State.UNKNOWN if record.accepted else State.BAD, said
+            )
         )
     if not any(one.at == task.created_at for one in found):
         found.append(Moment(task.created_at, State.RUN, f"The {noun} began"))

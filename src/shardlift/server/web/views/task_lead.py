@@ -15,7 +15,7 @@ from shardlift.hosts.kinds import kind_of
 from shardlift.model import StepRow, StepStatus, SubStep, Task, TaskKind, paused
 from shardlift.model.course import Served
 from shardlift.planning.estimates.bytes_moved import bytes_left, bytes_moved, bytes_per_s, evacuations
-from shardlift.server.web.views.history import Deed
+from shardlift.server.web.views.history import AuditRecord
 from shardlift.server.web.views.lead import Button, Fact, Lead, Todo, must_act, releases, users, version
 from shardlift.server.web.views.nodes import usual_s
 from shardlift.server.web.views.standing import Standing, State, Work
@@ -55,10 +55,10 @@ _OPTION = re.compile(r"Unrecognized VM option '([\w+-]+)")
 _COMMAND = re.compile(r"`([^`]+)`")
 
 
-def task_lead(standing: Standing, deeds: Sequence[Deed], *, may_act: bool) -> Lead:
-    """Return the card of the task. `deeds`: what people have done to it, the newest first."""
+def task_lead(standing: Standing, records: Sequence[AuditRecord], *, may_act: bool) -> Lead:
+    """Return the card of the task. `records`: what people have done to it, the newest first."""
     assert standing.task is not None, "the caller has looked"
-    return _LEADS[standing.work](_Teller(standing, standing.task, deeds, may_act))
+    return _LEADS[standing.work](_Teller(standing, standing.task, records, may_act))
 
 
 def ends_in_s(standing: Standing) -> float | None:
@@ -87,7 +87,7 @@ class _Teller:
 
     standing: Standing
     task: Task
-    deeds: Sequence[Deed]
+    records: Sequence[AuditRecord]
     may_act: bool
 
     @property
@@ -110,8 +110,8 @@ class _Teller:
     def _button(self, label: str, action: str, *, main: bool = False) -> Button:
         return Button(label, f"/tasks/{self.task.id}/do/{action}", post=True, main=main)
 
-    def _by(self, action: str) -> Deed | None:
-        return next((one for one in self.deeds if one.action == action and one.accepted), None)
+    def _by(self, action: str) -> AuditRecord | None:
+        return next((one for one in self.records if one.action == action and one.accepted), None)
 
     def _lead(
         self, headline: Markup, detail: str, third: Fact, *buttons: Button, act: str = "No", why: str = ""
@@ -377,7 +377,7 @@ class _Teller:
         refused = total.refused if total is not None and total != Served() else None
         if refused is not None and (refused or course.is_whole):
             result += f". Nodes refused {count(refused, 'request')}" if refused else ". No request was refused"
-        by, ended = next((one for one in reversed(self.deeds) if one.accepted), None), task.ended_at or standing.now
+        by, ended = next((one for one in reversed(self.records) if one.accepted), None), task.ended_at or standing.now
         who = by.who if by is not None and by.begins else "Shardlift"
         detail = text(
             "{} started the {} {}. It ended {}.",
