@@ -21,10 +21,10 @@ from shardlift.model import (
     Wait,
     WaitKind,
 )
-from shardlift.model.course import Course, Point, Served
-from shardlift.store.courses import course_of, write_courses
+from shardlift.model.time_series import Point, Served, TimeSeries
 from shardlift.store.journal import Journal, changes_of, held_settings
 from shardlift.store.store import set_policy
+from shardlift.store.time_series import series_of, write_series
 from shardlift.store.upgrade_paths import UpgradePathStore
 from tests.support.clusters.samples import IMAGE, make_cluster
 from tests.support.clusters.worlds import NEW, Lab
@@ -288,9 +288,9 @@ async def test_a_path_is_due_once_the_one_before_it_has_ended(lab: Lab) -> None:
     assert [one.upgrade_path.after for one in await paths.due(at)] == [None]
 
 
-async def test_a_course_is_replaced_and_needs_its_task(lab: Lab) -> None:
+async def test_a_series_is_replaced_and_needs_its_task(lab: Lab) -> None:
     database, task = lab.service.store.database, await lab.submit()
-    course = Course(Served(1, 2)).with_point(Point(lab.clock.now(), Served(3, 4), 2**40))
-    for one in (Course(), course):
-        await write_courses(database, {task.id: one, "gone": one})
-    assert (await course_of(database, task.id), await course_of(database, "gone")) == (course, Course())
+    series = TimeSeries(Served(1, 2)).with_point(Point(lab.clock.now(), Served(3, 4), 2**40))
+    for one in (TimeSeries(), series):
+        await write_series(database, {task.id: one, "gone": one})
+    assert (await series_of(database, task.id), await series_of(database, "gone")) == (series, TimeSeries())

@@ -1,4 +1,4 @@
-"""How fast a cluster answers, from counts that begin anew with each process, and the course of a task."""
+"""How fast a cluster answers, from counts that begin anew with each process, and the time series of a task."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from sqlalchemy import update
 
 from shardlift.errors import EngineError
 from shardlift.model import Health
-from shardlift.model.course import POINTS_MAX, Course, Point, Served
-from shardlift.store.courses import course_of
+from shardlift.model.time_series import POINTS_MAX, Point, Served, TimeSeries
 from shardlift.store.sqlite import open_database
 from shardlift.store.store import Store
 from shardlift.store.tables import step
-from shardlift.watching.courses import Recorder
+from shardlift.store.time_series import series_of
 from shardlift.watching.monitor import Monitor, Reading
+from shardlift.watching.recorder import Recorder
 from tests.support.api.api_client import HandClock
 from tests.support.clusters.observations import CLUSTER, NAMES, member
 from tests.support.clusters.samples import IMAGE, START, make_cluster, make_task
@@ -83,12 +83,12 @@ async def test_a_cluster_is_read_once_for_all_who_look_and_an_old_reading_is_non
     assert (await monitor.read(CLUSTER)).health is not None
 
 
-def test_a_long_course_keeps_its_sums_and_its_slowest_moment() -> None:
-    course = Course()
+def test_a_long_series_keeps_its_sums_and_its_slowest_moment() -> None:
+    series = TimeSeries()
     for at in range(1000):
-        course = course.with_point(Point(START + timedelta(seconds=15 * at), Served(1, 900 if at == 7 else 10), at))
-    assert POINTS_MAX / 2 <= len(course.points) <= POINTS_MAX
-    assert (course.total.searches, course.slowest.load.search_ms, course.points[-1].bytes_moved) == (1000, 900, 999)
+        series = series.with_point(Point(START + timedelta(seconds=15 * at), Served(1, 900 if at == 7 else 10), at))
+    assert POINTS_MAX / 2 <= len(series.points) <= POINTS_MAX
+    assert (series.total.searches, series.slowest.load.search_ms, series.points[-1].bytes_moved) == (1000, 900, 999)
 
 
 async def test_the_level_before_a_task_survives_a_restart_of_the_server(fast_home) -> None:
@@ -115,7 +115,7 @@ async def test_the_level_before_a_task_survives_a_restart_of_the_server(fast_hom
         await look(1120, 92_100, 15)
         recorder = Recorder(store, Monitor(backend, clock), clock)
         await look(1130, 99_000, 15)
-        course = await course_of(database, task.id)
-    assert course.before.search_ms == 12
-    assert [point.load and point.load.search_ms for point in course.points] == [30, 60, None]
-    assert not course.is_whole
+        series = await series_of(database, task.id)
+    assert series.before.search_ms == 12
+    assert [point.load and point.load.search_ms for point in series.points] == [30, 60, None]
+    assert not series.is_whole

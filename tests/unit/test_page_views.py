@@ -26,7 +26,7 @@ from shardlift.model import (
     Wait,
     WaitKind,
 )
-from shardlift.model.course import Course, Point, Served
+from shardlift.model.time_series import Point, Served, TimeSeries
 from shardlift.server.web.live import patch
 from shardlift.server.web.render import shown
 from shardlift.server.web.views import words
@@ -149,7 +149,7 @@ def test_a_node_is_down_only_if_nothing_explains_it() -> None:
 def test_users_are_compared_with_the_level_that_the_task_has_stored() -> None:
     def said(load: Served) -> str:
         one = standing(3)
-        found = users(replace(one, seen=replace(one.seen, load=load), course=Course(before=Served(10, 120))))
+        found = users(replace(one, seen=replace(one.seen, load=load), series=TimeSeries(before=Served(10, 120))))
         return plain(f"{found.answer}: {found.why}")
 
     assert said(Served(10, 600)) == "Perhaps: Searches take 60 ms instead of 12 ms"
@@ -160,20 +160,20 @@ def test_users_are_compared_with_the_level_that_the_task_has_stored() -> None:
 
 
 def test_a_curve_has_a_gap_where_nobody_has_looked() -> None:
-    course = Course()
+    series = TimeSeries()
     for at, load in enumerate((Served(1, 5), Served(1, 9), None, Served(1, 30), Served(1, 7))):
-        course = course.with_point(Point(START + timedelta(seconds=15 * at), load, 0))
-    one = replace(standing(2), course=course)
+        series = series.with_point(Point(START + timedelta(seconds=15 * at), load, 0))
+    one = replace(standing(2), series=series)
     (curve,) = picture(one, one.task).curves
     assert (curve.name, curve.path.count("M"), curve.level, curve.now) == ("Searches", 2, "", "")
     assert plain(curve.peak[2]) == "30 ms"
 
 
-def test_no_refusal_is_only_claimed_for_a_whole_course() -> None:
+def test_no_refusal_is_only_claimed_for_a_whole_series() -> None:
     def headline(*loads: Served | None) -> str:
         points = tuple(Point(START + timedelta(seconds=15 * at), load, 0) for at, load in enumerate(loads))
         one = standing(3 * STEPS, status=TaskStatus.SUCCESS, ended_at=START + timedelta(minutes=39))
-        return plain(lead(replace(one, course=Course(points=points))).headline).removeprefix(
+        return plain(lead(replace(one, series=TimeSeries(points=points))).headline).removeprefix(
             "books runs OpenSearch 3.4.0"
         )
 

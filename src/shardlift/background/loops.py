@@ -19,7 +19,7 @@ from shardlift.errors import ShardliftError
 from shardlift.execution.executor import Event
 from shardlift.service.service import Service
 from shardlift.store.history import forget_before, give_space_back
-from shardlift.watching.courses import Recorder
+from shardlift.watching.recorder import Recorder
 
 resources.files("shardlift")  # as above: each Python imports other modules when it first reads a file of a package
 
@@ -62,7 +62,7 @@ async def _end_history(service: Service) -> None:
 
 
 def _for_site(service: Service, site: str | None) -> _Work:
-    """Begin next hops, take automatic snapshots, finish the indices of killed processes, and record courses."""
+    """Begin next hops, take automatic snapshots, finish the indices of killed processes, and record time series."""
     return _only_here(
         service,
         f"site {site}",

@@ -361,7 +361,7 @@ setting_change = Table(
     Column("note", Text, nullable=False),
 )
 
-# A `model.course.Course` as JSON.
+# A `model.time_series.TimeSeries` as JSON.
 course = Table(
     "course",
     metadata,

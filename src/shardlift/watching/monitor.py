@@ -15,7 +15,7 @@ import structlog
 from shardlift.errors import ShardliftError
 from shardlift.execution.backend import Backend
 from shardlift.model import Cluster, Health, HealthSeen, NodeSeen, ShardCopy
-from shardlift.model.course import STEP_S, Served
+from shardlift.model.time_series import STEP_S, Served
 from shardlift.system.clock import Clock
 
 T = TypeVar("T")
@@ -61,7 +61,7 @@ class _Kept:
 
 
 class Monitor:
-    """Reads clusters for all people who look at them, and for the courses of tasks."""
+    """Reads clusters for all people who look at them, and for the time series of tasks."""
 
     def __init__(self, backend: Backend, clock: Clock) -> None:
         self._backend = backend

@@ -15,14 +15,14 @@ from shardlift.server.web.views.cluster import Survey
 from shardlift.server.web.views.standing import Standing, last_turn
 from shardlift.service.service import Service
 from shardlift.service.tasks.upgrade_types import targets
-from shardlift.store.courses import course_of
+from shardlift.store.time_series import series_of
 from shardlift.watching.monitor import FRESH_S, OLD_S, Reading
 
 _EARLIER_MAX = 3
 
 
 async def of_all(service: Service, project_id: str | None) -> list[Standing]:
-    """Return all clusters of the project, without the courses of their tasks."""
+    """Return all clusters of the project, without the time series of their tasks."""
     clusters = (await service.clusters(project_id)).items
     tasks = await service.newest_tasks([one.id for one in clusters], brief=True)
     paths, releases = await service.upgrade_paths.running(), _Releases(service)
@@ -44,7 +44,7 @@ async def of_cluster(service: Service, cluster: Cluster, task: Task | None = Non
     if found.trouble is not None:
         with suppress(ShardliftError):  # without the key, the page says that the cluster cannot be asked
             found = replace(found, units=service.adoption.units(cluster))
-    return found if task is None else replace(found, course=await course_of(service.store.database, task.id))
+    return found if task is None else replace(found, series=await series_of(service.store.database, task.id))
 
 
 async def _read(service: Service, releases: _Releases, cluster: Cluster, task: Task | None, fresh_s: float) -> Standing:

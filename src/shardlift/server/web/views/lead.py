@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from markupsafe import Markup
 
 from shardlift.model import TaskKind, TaskStatus
-from shardlift.model.course import Served
+from shardlift.model.time_series import Served
 from shardlift.server.web.views.standing import Standing, State, Trouble
 from shardlift.server.web.views.words import ENGINES, count, ms, release, text
 
@@ -85,7 +85,7 @@ def users(standing: Standing) -> Fact:
         return Fact(label, "Nobody knows", "Shardlift gets no answer; perhaps they get none either")
     if standing.trouble is Trouble.RED:
         return Fact(label, "Yes", f"In {count(len(seen.lost), 'index', 'indices')}")
-    before = None if standing.is_idle else standing.course.before
+    before = None if standing.is_idle else standing.series.before
     if seen.load is not None and (slower := _slower(seen.load, before)):
         return Fact(label, "Perhaps", slower)
     if standing.down and seen.health.unassigned:

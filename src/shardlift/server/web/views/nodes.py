@@ -177,7 +177,7 @@ def _phases(row: StepRow, task: Task, node: NodePlan, end: float) -> Iterator[tu
 
 
 def _curves(standing: Standing, task: Task, lanes: Sequence[Lane], axis: Axis) -> Iterator[Curve]:
-    course, until = standing.course, min(standing.now, task.ended_at or standing.now).timestamp()
+    series, until = standing.series, min(standing.now, task.ended_at or standing.now).timestamp()
     if len(lanes) > BARS_MAX and task.begun_at is not None:
         ends = sorted(lane.parts[-1].end for lane in lanes if lane.state == "done" and lane.parts)
         each = len(ends) // 100 + 1
@@ -190,17 +190,17 @@ def _curves(standing: Standing, task: Task, lanes: Sequence[Lane], axis: Axis) -
     moved, left = bytes_moved(task), bytes_left(task) if task.status is TaskStatus.RUNNING else 0
     if (
         task.begun_at is not None
-        and course.points
+        and series.points
         and any(node.leaving and node.leaving.size_bytes for node in task.plan.nodes)
     ):
-        so_far = [(task.begun_at.timestamp(), 0), *((one.at.timestamp(), one.bytes_moved) for one in course.points)]
+        so_far = [(task.begun_at.timestamp(), 0), *((one.at.timestamp(), one.bytes_moved) for one in series.points)]
         last = max((lane.plan[1] for lane in lanes if lane.plan), default=None)
         rest = [(until, moved), (last, moved + left)] if last is not None and left else []
         note = text("{} in all", size(moved + left)) if left else ""
         yield growth("Data moved", axis, [*so_far, (until, moved)], rest, now=size(moved), note=note)
     now = standing.seen.load if task.status is TaskStatus.RUNNING else None
-    searches = speed("Searches", course, lambda load: load.search_ms, axis, now)
-    yield from filter(None, (searches, speed("Writes", course, lambda load: load.write_ms, axis, now)))
+    searches = speed("Searches", series, lambda load: load.search_ms, axis, now)
+    yield from filter(None, (searches, speed("Writes", series, lambda load: load.write_ms, axis, now)))
 
 
 def _zones(standing: Standing, lanes: Sequence[Lane]) -> tuple[tuple[Zone, ...], tuple[str, ...]]:

@@ -10,7 +10,7 @@ from functools import cached_property
 
 from markupsafe import Markup
 
-from shardlift.model.course import GAP_STEPS, Course, Served
+from shardlift.model.time_series import GAP_STEPS, Served, TimeSeries
 from shardlift.server.web.views.words import iso, ms, span, text
 
 _STEPS_S = (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200, 86_400, 604_800)
@@ -110,21 +110,21 @@ class Curve:
 
 
 def speed(
-    name: str, course: Course, mean: Callable[[Served], float | None], axis: Axis, now: Served | None
+    name: str, series: TimeSeries, mean: Callable[[Served], float | None], axis: Axis, now: Served | None
 ) -> Curve | None:
     """Return the times of searches or writes. None if the cluster has had none."""
     pieces: list[list[tuple[float, float]]] = []
     last_s = -math.inf
-    for point in course.points:
+    for point in series.points:
         value, at = None if point.load is None else mean(point.load), point.at.timestamp()
         if value is not None:
-            if at - last_s > GAP_STEPS * course.step_s:
+            if at - last_s > GAP_STEPS * series.step_s:
                 pieces.append([])
             pieces[-1].append((at, value))
         last_s = -math.inf if value is None else at
     if not pieces:
         return None
-    before, present = mean(course.before or Served()), mean(now or Served())
+    before, present = mean(series.before or Served()), mean(now or Served())
     peak_at, peak = max((point for piece in pieces for point in piece), key=lambda point: point[1])
     top = round_up(1.4 * max(peak, before or 0))
     note = "" if before is None else text("{} before", ms(before))

@@ -22,7 +22,7 @@ from shardlift.model import (
     UpgradePathStatus,
     WaitKind,
 )
-from shardlift.model.course import Course
+from shardlift.model.time_series import TimeSeries
 from shardlift.planning.estimates.eta import Eta, eta
 from shardlift.releases.packages import config_of, unit_of
 from shardlift.server.web.views.words import Names
@@ -109,7 +109,7 @@ class Standing:
     target: Image | None = None
     path: UpgradePath | None = None
     newer: Image | None = None
-    course: Course = field(default_factory=Course)
+    series: TimeSeries = field(default_factory=TimeSeries)
     superseded: bool = False
     units: Mapping[str, str] = field(default_factory=dict)
 

@@ -13,7 +13,7 @@ from markupsafe import Markup
 from shardlift.execution.nodes.log_cause import cause_in
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import StepRow, StepStatus, SubStep, Task, TaskKind, paused
-from shardlift.model.course import Served
+from shardlift.model.time_series import Served
 from shardlift.planning.estimates.bytes_moved import bytes_left, bytes_moved, bytes_per_s, evacuations
 from shardlift.server.web.views.history import AuditRecord
 from shardlift.server.web.views.lead import Button, Fact, Lead, Todo, must_act, releases, users, version
@@ -371,11 +371,11 @@ class _Teller:
         return replace(lead, state=State.UNKNOWN if standing.trouble is None else State.BAD)
 
     def done(self) -> Lead:
-        standing, task, course = self.standing, self.task, self.standing.course
-        nodes, total = count(len(task.total), "node"), course.total
+        standing, task, series = self.standing, self.task, self.standing.series
+        nodes, total = count(len(task.total), "node"), series.total
         result = _RESULTS.get(task.kind, f"{'went to' if standing.superseded else 'runs'} {self._target}").format(nodes)
         refused = total.refused if total is not None and total != Served() else None
-        if refused is not None and (refused or course.is_whole):
+        if refused is not None and (refused or series.is_whole):
             result += f". Nodes refused {count(refused, 'request')}" if refused else ". No request was refused"
         by, ended = next((one for one in reversed(self.records) if one.accepted), None), task.ended_at or standing.now
         who = by.who if by is not None and by.begins else "Shardlift"
@@ -391,12 +391,12 @@ class _Teller:
             Fact("Time", span(took_s), nodes),
             Fact("Data moved", size(bytes_moved(task)), text("at {} a second", size(speed)) if speed else ""),
         ]
-        slowest = course.slowest.load.search_ms if course.slowest and course.slowest.load else None
+        slowest = series.slowest.load.search_ms if series.slowest and series.slowest.load else None
         if slowest is not None:
-            level = course.before.search_ms if course.before else None
+            level = series.before.search_ms if series.before else None
             facts.append(Fact("Slowest searches", ms(slowest), "" if level is None else text("{} before", ms(level))))
         if refused is not None:
-            how = "as far as nodes count them" if course.is_whole else "in the time that Shardlift has seen"
+            how = "as far as nodes count them" if series.is_whole else "in the time that Shardlift has seen"
             facts.append(Fact("Refused requests", f"{refused:,}", how))
         if standing.trouble is not None:
             facts[2:] = (must_act(standing, may_act=self.may_act), users(standing))

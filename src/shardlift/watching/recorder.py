@@ -1,4 +1,4 @@
-"""Records the course of each running task, for the plots of the page and for its report.
+"""Records the time series of each running task, for the plots of the page and for its report.
 
 The level before a task must be known when it begins. So a server also reads idle clusters, once a minute.
 """
@@ -13,10 +13,10 @@ import structlog
 from shardlift.errors import NotFoundError, ShardliftError
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, ClusterStatus, Task
-from shardlift.model.course import STEP_S, Course, Point, Served
+from shardlift.model.time_series import STEP_S, Point, Served, TimeSeries
 from shardlift.planning.estimates.bytes_moved import bytes_moved
-from shardlift.store.courses import course_of, write_courses
 from shardlift.store.store import Store
+from shardlift.store.time_series import series_of, write_series
 from shardlift.system.clock import Clock
 from shardlift.watching.monitor import OLD_S, Monitor, Reading
 
@@ -34,7 +34,7 @@ class Recorder:
         self._clock = clock
         self._site = site
         self._clusters: dict[str, Cluster] = {}
-        self._known: dict[str, tuple[Course, Reading]] = {}
+        self._known: dict[str, tuple[TimeSeries, Reading]] = {}
         self._watched_s = -OLD_S
         self._since = clock.now()
 
@@ -44,9 +44,9 @@ class Recorder:
             try:
                 await self.look()
             except ShardliftError as error:
-                _log.warning("courses not recorded", error=error.message)
+                _log.warning("time series not recorded", error=error.message)
             except Exception:  # noqa: BLE001  (a plot must not end the work beside it, such as the start of a hop)
-                _log.exception("courses not recorded")
+                _log.exception("time series not recorded")
             await self._clock.sleep(STEP_S - (self._clock.now().timestamp() - 1) % STEP_S)  # once in each step
 
     async def look(self) -> None:
@@ -58,7 +58,7 @@ class Recorder:
         found = await asyncio.gather(*map(self._with_point, begun))
         self._known = {task.id: one for task, one in zip(begun, found, strict=True) if one is not None}
         if self._known:
-            await write_courses(self._store.database, {name: course for name, (course, _) in self._known.items()})
+            await write_series(self._store.database, {name: series for name, (series, _) in self._known.items()})
 
     async def _watch(self) -> None:
         self._watched_s = self._clock.elapsed_s()
@@ -71,7 +71,7 @@ class Recorder:
     def _is_mine(self, cluster: Cluster) -> bool:
         return self._site in {None, cluster.site}
 
-    async def _with_point(self, task: Task) -> tuple[Course, Reading] | None:
+    async def _with_point(self, task: Task) -> tuple[TimeSeries, Reading] | None:
         try:
             cluster = self._clusters.get(task.cluster_id) or await self._store.cluster(task.cluster_id)
         except NotFoundError:
@@ -80,13 +80,13 @@ class Recorder:
             return None
         now = self._clock.now()
         seen = await self._monitor.read(cluster, fresh_s=STEP_S / 3) if kind_of(cluster.driver).real else Reading(now)
-        course, last = self._known.get(task.id) or (await course_of(self._store.database, task.id), Reading(now))
+        series, last = self._known.get(task.id) or (await series_of(self._store.database, task.id), Reading(now))
         load = None if last.health is None or seen.health is None else Served.between(last.nodes, seen.nodes, last.at)
-        if not course.points:
-            assert task.begun_at is not None, "only such tasks have a course"
+        if not series.points:
+            assert task.begun_at is not None, "only such tasks have a series"
             in_time = now - task.begun_at <= _AT_THE_BEGINNING
-            course, load = Course(self._before(task, seen if in_time else None)), seen.load if in_time else None
-        return course.with_point(Point(min(now, task.ended_at or now), load, bytes_moved(task))), seen
+            series, load = TimeSeries(self._before(task, seen if in_time else None)), seen.load if in_time else None
+        return series.with_point(Point(min(now, task.ended_at or now), load, bytes_moved(task))), seen
 
     def _before(self, task: Task, first: Reading | None) -> Served | None:
         """Return the level before the task, or else the means since the nodes started, by a `first` reading."""

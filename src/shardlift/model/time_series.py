@@ -1,4 +1,4 @@
-"""The course of a task: how fast its cluster answered, and how many bytes had moved, over time."""
+"""The time series of a task: how fast its cluster answered, and how many bytes had moved, over time."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ class Point:
 
 
 @dataclass(frozen=True, slots=True)
-class Course:
+class TimeSeries:
     """`before`: the load before the first node began. `points`: at most one for each `step_s`.
 
     A long task gets longer steps. `slowest` stays as it was measured: the point with the slowest searches.
@@ -86,8 +86,8 @@ class Course:
     step_s: float = STEP_S
     slowest: Point | None = None
 
-    def with_point(self, point: Point) -> Course:
-        """Return the course with a newer point."""
+    def with_point(self, point: Point) -> TimeSeries:
+        """Return the time series with a newer point."""
         step_s, points = self.step_s, _joined((*self.points, point), self.step_s)
         while len(points) > POINTS_MAX:
             step_s *= 2

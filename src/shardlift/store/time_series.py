@@ -1,0 +1,30 @@
+"""The time series of tasks in the database."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from sqlalchemy import delete, insert, select
+
+from shardlift.model.time_series import TimeSeries
+from shardlift.store.codec import from_json, to_json
+from shardlift.store.database import Database
+from shardlift.store.tables import course, task
+
+
+async def series_of(database: Database, task_id: str) -> TimeSeries:
+    """Return the time series of a task. It is empty if no server has watched the task."""
+    async with database.read() as connection:
+        text = await connection.scalar(select(course.c.content).where(course.c.task_id == task_id))
+    return TimeSeries() if text is None else from_json(TimeSeries, text)
+
+
+async def write_series(database: Database, series: Mapping[str, TimeSeries]) -> None:
+    """Replace the time series of these tasks, all in one transaction. Leaves out tasks that are gone."""
+    async with database.write() as connection:
+        there = (await connection.scalars(select(task.c.id).where(task.c.id.in_(series)))).all()
+        await connection.execute(delete(course).where(course.c.task_id.in_(there)))
+        if there:
+            await connection.execute(
+                insert(course), [{"task_id": one, "content": to_json(series[one])} for one in there]
+            )
