@@ -80,6 +80,7 @@ class Outcome:
 
 
 ONLY_RESTARTED = Outcome("Not needed: the node is only restarted.")
+_FROM_LOG = {"log", "cause", "jvm_option"}  # evidence that is too long for a message, or in it already
 
 
 def failure_report(error: ShardliftError, more: Mapping[str, object]) -> tuple[str, dict[str, object]]:
@@ -90,7 +91,7 @@ def failure_report(error: ShardliftError, more: Mapping[str, object]) -> tuple[s
         evidence |= error.evidence
         evidence["findings"] = [finding.as_dict() for finding in error.findings]
         parts += [str(finding) for finding in error.findings]
-        parts += [f"{key}: {value}" for key, value in error.evidence.items() if key != "log"]
+        parts += [f"{key}: {value}" for key, value in error.evidence.items() if key not in _FROM_LOG]
     if error.remedy:
         evidence["remedy"] = error.remedy
         parts.append(f"remedy: {error.remedy}")

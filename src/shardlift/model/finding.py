@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 
 
@@ -13,9 +13,20 @@ class Severity(StrEnum):
     WARN = "warn"
 
 
+class FindingTag(StrEnum):
+    """What the verdict of a check must know about a finding, besides its rule and its severity."""
+
+    NODE_WOULD_NOT_START = "node_would_not_start"
+    SHARDLIFT_CAN_TAKE_SNAPSHOT = "shardlift_can_take_snapshot"
+    SHARDLIFT_CAN_ENABLE_ALLOCATION = "shardlift_can_enable_allocation"
+
+
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One result of a rule: the node, index or cluster (`subject`), the reason, the evidence, and the remedy."""
+    """One result of a rule: the node, index or cluster (`subject`), the reason, the evidence, and the remedy.
+
+    `tag` is neither stored nor sent.
+    """
 
     rule: str
     severity: Severity
@@ -23,6 +34,7 @@ class Finding:
     reason: str
     evidence: str
     remedy: str
+    tag: FindingTag | None = field(default=None, compare=False)
 
     def as_dict(self) -> dict[str, str]:
         return {

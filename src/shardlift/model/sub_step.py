@@ -5,8 +5,8 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import Self
 
-STOPPING = "the engine process to end"
-"""What sub-step 6 waits for, from the moment in which Shardlift stops the node."""
+STOPPING = "stopping"
+"""Key in the progress of sub-step 6, from the moment in which Shardlift stops the node."""
 
 
 class SubStep(IntEnum):

@@ -72,7 +72,7 @@ def _away(task: Document) -> list[str]:
         row["node"]
         for row in task["steps"]
         if row["order"] == SubStep.NODE_SHUTDOWN
-        and (row["status"] == StepStatus.SUCCESS or row["progress"].get("waiting_for") == STOPPING)
+        and (row["status"] == StepStatus.SUCCESS or STOPPING in row["progress"])
     )
     back = _done(task, SubStep.CLUSTER_REJOIN)
     return [name for name in stopped if name not in back]

@@ -37,7 +37,7 @@ class ByDriver:
 
     async def stop(self, ctx: StepContext) -> Outcome:
         await _leave_note(ctx)
-        await ctx.report({"waiting_for": STOPPING})
+        await ctx.report({"waiting_for": "the engine process to end", STOPPING: True})
         ctx.check_lease()
         stopped = await ctx.driver.stop(ctx.node, timeout_s=ctx.settings.stop_timeout_s)
         evidence: dict[str, object] = {"killed": stopped.killed, "took_s": round(stopped.took_s, 3)}

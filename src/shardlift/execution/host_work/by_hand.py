@@ -70,12 +70,12 @@ class ByHand(ByOthers):
                     if await watch.may_stop():
                         running = f"{member.engine}:{member.version}"
                         reason = f"you: {named(ctx.node.name)} came back as {running}, not as {ctx.image.reference}"
-                        await _ask(ctx, f"{reason}: {todo}", todo)
+                        await _ask(ctx, f"{reason}: {todo}", todo, came_back_as=running)
                 elif gone := await _others_down(ctx, members):
                     state = "does not answer; if it has stopped," if members is None else "has stopped, too;"
-                    await _ask(ctx, f"you: {', '.join(map(named, gone))} {state} start it again at once", "")
+                    await _ask_to_fix(ctx, f"{', '.join(map(named, gone))} {state} start it again at once")
                 elif members is not None and (why := await astray(ctx.engine, ctx.node, ctx.cluster.nodes, members)):
-                    await _ask(ctx, f"you: {why}", "")
+                    await _ask_to_fix(ctx, why)
                 else:
                     await _ask(ctx, f"{named(ctx.node.name)} to come back as {ctx.image.reference}", todo)
             await another_joins(ctx, members)
@@ -100,7 +100,7 @@ class _Watch:
             self._look_at_s = begun_s + READING_REST * (ctx.clock.elapsed_s() - begun_s)
             await self._hold(held=self._problem is None)
         if self._problem is not None:
-            await _ask(ctx, f"you: leave {named(ctx.node.name)} running for now: {self._problem}", "")
+            await _ask_to_fix(ctx, f"leave {named(ctx.node.name)} running for now: {self._problem}")
         return self._problem is None
 
     async def _look(self) -> str | None:
@@ -147,10 +147,14 @@ def _todo(ctx: StepContext, member: NodeSeen | None) -> str:
     return instruction(member, ctx.image)
 
 
-async def _ask(ctx: StepContext, reason: str, todo: str) -> None:
+async def _ask(ctx: StepContext, reason: str, todo: str, **more: str) -> None:
     """Show what a person has to do, for as long as they do not."""
-    evidence = {"task_id": ctx.task_id, "node": ctx.node.name, "todo": todo}
+    evidence = {"task_id": ctx.task_id, "node": ctx.node.name, "todo": todo, **more}
     await ctx.report(Wait(WaitKind.HOST, reason, evidence).as_progress())
+
+
+async def _ask_to_fix(ctx: StepContext, problem: str) -> None:
+    await _ask(ctx, f"you: {problem}", "", problem=problem)
 
 
 @asynccontextmanager
@@ -160,7 +164,7 @@ async def _asking(ctx: StepContext, respect: Callable[[StepContext], Awaitable[N
         yield
     except SameNameError as error:
         await respect(ctx)
-        await _ask(ctx, f"you: {error.message}. {error.remedy}", "")
+        await _ask_to_fix(ctx, f"{error.message}. {error.remedy}")
 
 
 async def _respect_wishes(ctx: StepContext) -> None:

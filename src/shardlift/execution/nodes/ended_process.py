@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from shardlift.execution.context import StepContext, StepFailedError
-from shardlift.execution.nodes.log_cause import cause_in
+from shardlift.execution.nodes.log_cause import cause_in, refused_option
 from shardlift.model import Node
 
 
 async def engine_ended(ctx: StepContext, node: Node, what: str, *, remedy: str, **evidence: object) -> StepFailedError:
     """Return the error with the cause from the engine's log. `what`: which process ended, and before what."""
     log = list(await ctx.hosts.log_tail(node))
-    return StepFailedError(f"{what}{cause_in(log)}", evidence={**evidence, "log": log}, remedy=remedy)
+    cause = cause_in(log)
+    logged = {"cause": cause.removeprefix(": "), "jvm_option": refused_option(cause)}
+    evidence |= {"log": log, **{key: value for key, value in logged.items() if value}}
+    return StepFailedError(f"{what}{cause}", evidence=evidence, remedy=remedy)

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 _LENGTH_MAX = 300
 _CALL = re.compile(r"\s+(at |\.\.\. )")  # the rest of a stack trace
 _HARMLESS = re.compile(r"\]?\[(INFO|DEBUG|TRACE|WARN) *\]|^(WARNING|warning):")
+_OPTION = re.compile(r"Unrecognized VM option '([\w+-]+)")
 # The first pattern that fits some line counts.
 _CAUSES = (
     re.compile(
@@ -27,3 +28,8 @@ def cause_in(log: Sequence[str]) -> str:
         if found:
             return f": {found[-1][:_LENGTH_MAX]}"
     return ""
+
+
+def refused_option(line: str) -> str:
+    """Return the option of Java that this line of a log refuses, or an empty text."""
+    return found[1] if (found := _OPTION.search(line)) else ""

@@ -74,22 +74,19 @@ def _objection(told: Explanation, node: str) -> Decision | None:
     return min(against, key=lambda one: (one.node in taken, one.node != node), default=None)
 
 
-async def canary_copies(ctx: StepContext) -> tuple[str, str]:
-    """Say which shards the canary has, and which replicas the cluster misses, if any. Raises EngineError.
+async def canary_copies(ctx: StepContext) -> tuple[int, str]:
+    """Return how many copies the canary has, and say which replicas the cluster misses, if any. Raises EngineError.
 
     If someone started the canary while its task had failed, it may have taken shards.
     """
     shards = await ctx.engine.shards()
     held = sum(copy.node == ctx.node.name for copy in shards)
-    said = "and takes no shards until then"
-    if held:
-        said = f"and takes no more shards until then; it took {held} when someone started it after the task had failed"
     missing = [copy.group for copy in shards if copy.node is None and not copy.primary]
     if not missing:
-        return said, ""
+        return held, ""
     started = Counter(copy.group for copy in shards if copy.serving)
     single = sum(started[group] == 1 for group in set(missing))
-    return said, (
+    return held, (
         f"{len(missing)} replicas are unassigned meanwhile ({some(shard_names(set(missing)))}), and {single} "
         "shards have only one copy"
     )

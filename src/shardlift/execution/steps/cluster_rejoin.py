@@ -80,7 +80,7 @@ async def _approved(ctx: StepContext, member: NodeSeen) -> None:
     This wait has no limit. The cluster misses only replicas that no other node takes, and the wait names them. If
     someone removes the exclusion of the node in the meantime, Shardlift restores it.
     """
-    reported, copies, missing, look_at_s = "", "and takes no shards until then", "", -math.inf
+    reported, held, missing, look_at_s = "", 0, "", -math.inf
     async for _ in ctx.rounds(math.inf):
         control = await ctx.control()
         if control.approved or control.aborting:
@@ -94,12 +94,16 @@ async def _approved(ctx: StepContext, member: NodeSeen) -> None:
         if (begun_s := ctx.clock.elapsed_s()) < look_at_s:
             continue
         with suppress(EngineError):
-            copies, missing = await canary_copies(ctx)
+            held, missing = await canary_copies(ctx)
         look_at_s = begun_s + max(_CANARY_LOOK_S, READING_REST * (ctx.clock.elapsed_s() - begun_s))
-        reason = f"approval; the canary is back as {member.engine} {member.version}, {copies}"
+        took = f"more shards until then; it took {held} when someone started it after the task had failed"
+        reason = f"approval; the canary is back as {member.engine} {member.version}, and takes no "
+        reason += took if held else "shards until then"
         reason += f"; {missing}" if missing else ""
         if reason != reported:
-            evidence = {"task_id": ctx.task_id} | ({"missing_replicas": missing} if missing else {})
+            evidence = {"task_id": ctx.task_id, "copies_held": held} | (
+                {"missing_replicas": missing} if missing else {}
+            )
             await ctx.report(Wait(WaitKind.APPROVAL, reason, evidence).as_progress())
             reported = reason
 

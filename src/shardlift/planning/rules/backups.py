@@ -8,6 +8,7 @@ from datetime import timedelta
 
 from shardlift.model import ADOPTED, SSH, EngineKind, Finding, Observation, Version
 from shardlift.model.backups import own_repository
+from shardlift.model.finding import FindingTag
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.text.printed import command, named, request
 from shardlift.text.readable import some
@@ -40,6 +41,7 @@ def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
             reason=f"{len(missing)} indices are in no successful snapshot",
             evidence=_why_missing(seen, missing),
             remedy=f"{_take(rule_input)}, or send indices_backup_check false",
+            tag=FindingTag.SHARDLIFT_CAN_TAKE_SNAPSHOT if _has_own_repository(rule_input) else None,
         )
     stale = {
         name: f"{name}: {one.snapshot} ended {one.ended_at:%Y-%m-%d %H:%M} UTC"
@@ -72,14 +74,20 @@ def _why_missing(seen: Observation, missing: list[str]) -> str:
     return "; ".join(said)
 
 
+def _has_own_repository(rule_input: RuleInput) -> bool:
+    """Return whether Shardlift itself can take a snapshot. A cluster without an id is one that it does not know."""
+    cluster = rule_input.cluster
+    if not cluster.id or cluster.driver not in {ADOPTED, SSH}:
+        return bool(cluster.id)
+    own = own_repository(rule_input.seen.repositories, cluster.snapshots.bucket)
+    return own is not None and not (own.read_only or own.problem)
+
+
 def _take(rule_input: RuleInput) -> str:
     """Return how to take a snapshot of all indices, into a repository that works."""
     cluster, seen = rule_input.cluster, rule_input.seen
     working = [one for one in seen.repositories if not (one.read_only or one.problem)]
-    # Without an id, the name is the engine's own, and none of ours.
-    if cluster.id and (
-        cluster.driver not in {ADOPTED, SSH} or own_repository(seen.repositories, cluster.snapshots.bucket) in working
-    ):
+    if _has_own_repository(rule_input):
         return f"run `{command('shardlift snapshot create {}', cluster.name)}`"
     if not working:
         return "register a repository that works (`shardlift docs snapshots`), and take a snapshot"

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from shardlift.model import ClusterSettings, Finding, TaskKind
+from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.changes import change_settings, lift_settings
 from shardlift.planning.allocation.filters import matches
 from shardlift.planning.allocation.limits import words
@@ -110,6 +111,7 @@ def allocation_enabled(rule_input: RuleInput) -> Iterator[Finding]:
             reason="shard allocation is restricted",
             evidence=f"{_ENABLE} is {value!r}",
             remedy=lift_settings(settings, {_ENABLE: "all"}),
+            tag=FindingTag.SHARDLIFT_CAN_ENABLE_ALLOCATION,
         )
     for index in rule_input.seen.indices:
         own = index.settings.get(_INDEX_ENABLE, "all")

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from datetime import timedelta
 
 from shardlift.model import Deprecation, EngineKind, Finding, HostSeen, Image, TaskKind
+from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.changes import change_indices
 from shardlift.planning.rules.leftovers import removal
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
@@ -197,6 +198,7 @@ def own_java_fits(rule_input: RuleInput) -> Iterator[Finding]:
             evidence=some(nodes),
             remedy=f"before you start the new version on them, remove {variable} and JAVA_HOME from the environment of "
             "the service, or let them name such a Java",
+            tag=FindingTag.NODE_WOULD_NOT_START,
         )
 
 
@@ -231,6 +233,7 @@ def jvm_options_fit(rule_input: RuleInput) -> Iterator[Finding]:
                 evidence=old.source,
                 remedy="move your own lines, such as -Xms and -Xmx, to a file in jvm.options.d; when you install the "
                 "new version, take its jvm.options. Over SSH, Shardlift changes the file for you",
+                tag=FindingTag.NODE_WOULD_NOT_START,
             )
 
 

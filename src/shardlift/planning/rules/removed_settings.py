@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 
 from shardlift.model import EngineKind, Finding, IndexSeen, Readiness
+from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.changes import change_indices, delete_index
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.releases.removed_settings import RemovedSetting, removed_in
@@ -153,4 +154,5 @@ def _removed_from_files(rule_input: RuleInput, ready: Readiness) -> Iterator[Fin
             reason=f"{rule_input.image.reference} does not start with a setting of these nodes' files",
             evidence=f"{key}: {removed.why}" if removed.new is None else key,
             remedy=remedy,
+            tag=FindingTag.NODE_WOULD_NOT_START,
         )

@@ -19,6 +19,7 @@ from shardlift.model import (
     Strategy,
     TaskKind,
 )
+from shardlift.model.finding import FindingTag
 from shardlift.planning.allocation import limits
 from shardlift.text.printed import request
 
@@ -140,18 +141,22 @@ def spare_prefix(cluster: Cluster) -> str:
     return f"{cluster.name}-spare-"
 
 
-def blocks(subject: str = "", *, reason: str, evidence: str, remedy: str, rule: str = "") -> Finding:
+def blocks(
+    subject: str = "", *, reason: str, evidence: str, remedy: str, rule: str = "", tag: FindingTag | None = None
+) -> Finding:
     """Return a finding that forbids the plan or the stop.
 
     `subject`: the node or index that it is about; by default, it is about the cluster. `rule`: only for a finding that
     no rule yields, because a rule's findings get its name (`lists.py`).
     """
-    return Finding(rule, Severity.BLOCK, subject, reason, evidence, remedy)
+    return Finding(rule, Severity.BLOCK, subject, reason, evidence, remedy, tag)
 
 
-def warns(subject: str = "", *, reason: str, evidence: str, remedy: str, rule: str = "") -> Finding:
+def warns(
+    subject: str = "", *, reason: str, evidence: str, remedy: str, rule: str = "", tag: FindingTag | None = None
+) -> Finding:
     """Return a finding that people should read, but that forbids nothing."""
-    return Finding(rule, Severity.WARN, subject, reason, evidence, remedy)
+    return Finding(rule, Severity.WARN, subject, reason, evidence, remedy, tag)
 
 
 def put_settings(layer: str, key: str, value: str | int | None) -> str:
