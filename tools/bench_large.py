@@ -22,7 +22,7 @@ import httpx
 import psutil
 from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 
-from shardlift.cli.connection.session import own_server
+from shardlift.cli.connection.home_server import own_server
 
 _POLL_S = 1.0
 

@@ -22,7 +22,7 @@ import httpx
 import psutil
 
 from shardlift.cli.connection.client import Client, Server
-from shardlift.cli.connection.session import own_server
+from shardlift.cli.connection.home_server import own_server
 
 _START_S = 120
 _FIRST_BYTES = 5000  # the first event has the whole page

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from shardlift.cli.connection.session import own_server
+from shardlift.cli.connection.home_server import own_server
 from shardlift.demo.client import ClusterClient
 from shardlift.demo.probe import Probe
 from shardlift.demo.verify import verify_probe

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from shardlift.cli.connection.client import Client
-from shardlift.cli.connection.session import own_server
+from shardlift.cli.connection.home_server import own_server
 from shardlift.errors import ShardliftError
 from shardlift.model import SubStep
 from tests.engine.secured import LOGIN

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, BrowserContext, Locator, Page, expect, sync_playwright
 
-from shardlift.cli.connection.session import own_server
+from shardlift.cli.connection.home_server import own_server
 from tests.support import needs
 from tests.support.quick_start import Shardlift, command
 

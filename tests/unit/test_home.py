@@ -17,7 +17,8 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.cli.connection.session import Session, own_server
+from shardlift.cli.connection.home_server import own_server
+from shardlift.cli.connection.session import Session
 from shardlift.cli.main import run
 from shardlift.config.home import file_lock, home_id, write_file
 from shardlift.config.settings import Settings

@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, cast
+from typing import Annotated, Protocol, cast
 
 from fastapi import APIRouter, Query, Request
 from pydantic import BaseModel, Field
 
 from shardlift.emulator.calls import CALLS, check_call
-from shardlift.emulator.identity import CALL
-from shardlift.emulator.journal import RequestDocument
+from shardlift.emulator.identity import CALL, Account
+from shardlift.emulator.journal import Journal, RequestDocument
 from shardlift.server.auth.callers import Rights
 from shardlift.server.errors import NOT_PERMITTED, ApiError
 from shardlift.server.native.access import SignedIn
 
-if TYPE_CHECKING:
-    from shardlift.emulator.server import Emulation
-
 router = APIRouter(prefix="/api/v1/emulator", tags=["native"])
+
+
+class _Emulation(Protocol):
+    """What these routes use of the running emulator."""
+
+    account: Account | None
+    journal: Journal
+
+    async def reset(self) -> None: ...
 
 
 class RequestList(BaseModel):
@@ -28,9 +34,9 @@ class RequestList(BaseModel):
     requests: list[RequestDocument] = Field(description="The requests")
 
 
-async def _emulation(request: Request, caller: SignedIn) -> Emulation:
+async def _emulation(request: Request, caller: SignedIn) -> _Emulation:
     """Return the emulation if the caller is of its own project, or has more rights."""
-    found = cast("Emulation", request.app.state.emulation)
+    found = cast("_Emulation", request.app.state.emulation)
     if found.account is None or (caller.rights <= Rights.PROJECT and caller.project_id != found.account.project_id):
         raise ApiError(NOT_PERMITTED)
     return found

@@ -37,7 +37,7 @@ def pytest_unconfigure(config: pytest.Config) -> None:
 
 def _css_emulator(request: pytest.FixtureRequest) -> Iterator[Emulator]:
     """An emulator of the CSS API with a new cluster. Tests with the same options and settings share its server."""
-    from shardlift.emulator.testing import _renew, emulator  # noqa: PLC0415 - slow to import
+    from shardlift.emulator.testing import emulator, renew  # noqa: PLC0415 - slow to import
 
     markers = reversed(list(request.node.iter_markers(_MARKER)))  # that of the test wins over that of its module
     options = {name: value for marker in markers for name, value in marker.kwargs.items()}
@@ -51,7 +51,7 @@ def _css_emulator(request: pytest.FixtureRequest) -> Iterator[Emulator]:
         request.config.add_cleanup(stack.close)
         running[key] = _Shared(stack.enter_context(emulator(**options)), variables, stack)
     yield running[key].css
-    _renew(running[key].css)
+    renew(running[key].css)
 
 
 try:

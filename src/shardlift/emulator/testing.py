@@ -25,15 +25,12 @@ import structlog
 
 from shardlift.config.settings import OLD_NAMES, Settings
 from shardlift.emulator.homes import temporary_home
-from shardlift.emulator.plugin import css_emulator
 from shardlift.emulator.server import IMAGE, NAME, Ready, Shape, emulating, strict_nodes
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.model import InstanceType, Simulation, Strategy
 from shardlift.model.requests import NodeGroup
 from shardlift.store.copying import Rows, put_back, rows_now
 from shardlift.store.database import Database
-
-__all__ = ["Emulator", "css_emulator", "emulator"]
 
 SPEED = 600.0
 _START_S = 60.0
@@ -186,7 +183,7 @@ def emulator(
             thread.end()
 
 
-def _renew(css: Emulator) -> None:
+def renew(css: Emulator) -> None:
     """Reset the emulator for the next test, and empty its audit log, which no request can do."""
     css.reset()
     _threads[css.url].empty_audit_log()

@@ -8,7 +8,8 @@ from typing import Annotated
 
 import typer
 
-from shardlift.cli.connection.session import session_of, user_name
+from shardlift.cli.connection.home_server import user_name
+from shardlift.cli.connection.session import session_of
 from shardlift.cli.display.output import AsJson, print_json, say
 from shardlift.errors import UsageError
 

@@ -8,7 +8,8 @@ from typing import Annotated
 import typer
 
 from shardlift.cli.commands.keys import print_made
-from shardlift.cli.connection.session import client_of, own_server, refuse_url, session_of, stored_credentials
+from shardlift.cli.connection.home_server import own_server
+from shardlift.cli.connection.session import client_of, refuse_url, session_of, stored_credentials
 from shardlift.cli.display.output import AsJson, print_fields, print_json, print_table, say
 from shardlift.errors import NotFoundError
 

@@ -13,7 +13,8 @@ from typing import Annotated
 
 import typer
 
-from shardlift.cli.connection.session import own_server, refuse_url
+from shardlift.cli.connection.home_server import own_server
+from shardlift.cli.connection.session import refuse_url
 from shardlift.cli.display.output import AsJson, print_json, say
 from shardlift.config.home import SYSTEM_HOME, SYSTEM_SETTINGS, write_file
 from shardlift.errors import BusyError, ShardliftError, UsageError

@@ -16,7 +16,7 @@ from starlette.routing import Match
 from starlette.types import Message, Scope
 
 from shardlift.cli.connection.client import MEANWHILE_S
-from shardlift.cli.connection.session import own_server, user_name
+from shardlift.cli.connection.home_server import own_server, user_name
 from shardlift.cli.display.output import say
 from shardlift.config.settings import load_settings
 from shardlift.server import native

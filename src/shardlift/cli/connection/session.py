@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import getpass
-import json
 import os
-import ssl
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
@@ -15,10 +12,10 @@ from typing import TYPE_CHECKING
 import typer
 
 from shardlift.cli.connection.client import Application, Client, Server
+from shardlift.cli.connection.home_server import own_server
 from shardlift.cli.display.output import say
 from shardlift.config.home import as_owner, default_home, home_named
 from shardlift.errors import UsageError
-from shardlift.system.start_mark import start_mark
 
 if TYPE_CHECKING:  # at run time they are imported where they are needed: most commands only ask a server
     from shardlift.cli.connection.in_process import InProcess
@@ -185,29 +182,6 @@ def refuse_url(context: typer.Context) -> None:
             value=url,
             remedy="run it without --url and without SHARDLIFT_URL",
         )
-
-
-def own_server(folder: Path) -> Server | None:
-    """Return the server of this home, None when no server runs."""
-    try:
-        with as_owner(folder):
-            said = json.loads((folder / "serve.json").read_text("utf-8"))
-        pid, mark, address, token = int(said["pid"]), said["mark"], str(said["address"]), str(said["owner_token"])
-    except (OSError, ValueError, KeyError, TypeError):
-        return None
-    if start_mark(pid) != mark:  # after a `kill -9` of the server, another process can get its pid
-        return None
-    tls = ssl.create_default_context()
-    # The process with this pid listens at this address of our own machine, so its certificate need not prove that.
-    tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
-    return Server(address, {"X-Auth-Token": token, "X-Shardlift-User": user_name()}, tls, own=True)
-
-
-def user_name() -> str:
-    try:
-        return getpass.getuser()
-    except (OSError, KeyError):  # an id without a name
-        return str(os.getuid())
 
 
 def stored_credentials(folder: Path) -> Credentials | None:
