@@ -1,1 +1,1 @@
-"""Who may do what, and who did: keys, agencies, sign-ins and the audit log."""
+"""Who may do what, and who did: rights, keys, agencies, sign-ins and the audit log."""

@@ -12,6 +12,7 @@ from datetime import datetime
 from enum import StrEnum
 
 from shardlift.access.audit import note
+from shardlift.access.rights import Right, guarded, needs
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.model import TaskKind
 from shardlift.store.keys import KeyStore
@@ -55,6 +56,7 @@ class AgencyDeniedError(ShardliftError):
     exit_code = 3
 
 
+@guarded
 class Agencies:
     """The agencies of all projects."""
 
@@ -62,6 +64,7 @@ class Agencies:
         self._store = store
         self._clock = clock
 
+    @needs(Right.MANAGE_PROJECTS)
     async def create(self, project_id: str, name: str, actions: tuple[str, ...]) -> Agency:
         """Make an agency. Raises UsageError for a wrong name or action, and for a name that exists."""
         if not _NAME.fullmatch(name):
@@ -85,17 +88,20 @@ class Agencies:
         await self._store.add_agency(project_id, name, allowed, made.created_at)
         return made
 
+    @needs(Right.READ)
     async def list(self, project_id: str) -> tuple[Agency, ...]:
         found = await self._store.agencies(project_id)
         return tuple(
             Agency(name, tuple(Action(action) for action in actions), at) for name, (actions, at) in found.items()
         )
 
+    @needs(Right.MANAGE_PROJECTS)
     async def delete(self, project_id: str, name: str) -> None:
         """Delete an agency. Its tasks go on, and can be aborted but not retried. Raises NotFoundError."""
         note("agency.delete", project_id=project_id, subject=name)
         await self._store.remove_agency(project_id, name)
 
+    @needs(Right.RUN_TASKS)
     async def permit(self, project_id: str, name: str, kind: TaskKind) -> None:
         """Raises AgencyNameError or AgencyDeniedError unless this agency allows tasks of this kind.
 

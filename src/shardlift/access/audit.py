@@ -12,7 +12,7 @@ from contextvars import ContextVar
 from dataclasses import asdict, dataclass
 from datetime import timedelta
 
-from shardlift.errors import NotPermittedError
+from shardlift.access.rights import Right, guarded, needs, require
 from shardlift.model.requests import Page
 from shardlift.store.audit import AuditRow, AuditStore
 from shardlift.store.audit_chain import Verified
@@ -28,10 +28,7 @@ _act: ContextVar[Act | None] = ContextVar("shardlift_act", default=None)
 
 @dataclass(slots=True)
 class Act:
-    """One call or command while it runs. `actor`: an access key, or `user:NAME` for the command line.
-
-    `administrator`: whether the caller has proven these rights. It is no part of the record.
-    """
+    """One call or command while it runs. `actor`: an access key, or `user:NAME` for the command line."""
 
     door: str
     actor: str = ""
@@ -42,7 +39,6 @@ class Act:
     cluster_id: str = ""
     task_id: str = ""
     subject: str = ""
-    administrator: bool = False
 
 
 @contextmanager
@@ -60,10 +56,8 @@ def current_act() -> Act | None:
 
 
 def require_administrator(what: str) -> None:
-    """Raise NotPermittedError unless the caller is one. Work without a caller goes on: somebody has allowed it."""
-    act = _act.get()
-    if act is not None and not act.administrator:
-        raise NotPermittedError(f"only an administrator may {what}", remedy="ask one, or use an administrator's key")
+    """Raise NotPermittedError unless the caller is one."""
+    require(Right.REBUILD_INDICES, what)
 
 
 def note(
@@ -85,6 +79,7 @@ def note(
     act.subject = subject or act.subject
 
 
+@guarded
 class Audit:
     """The log of all projects."""
 
@@ -94,14 +89,15 @@ class Audit:
         self._records_max = records_max
         self._age = timedelta(days=days)
 
+    @needs(Right.SIGN_IN)  # a refused sign-in has a record, too
     async def record(self, act: Act, outcome: str, code: str = "") -> None:
         """Write the record. Now and then, the same transaction removes old and surplus records."""
         now = self._clock.now()
         signin = act.action == SIGN_IN
-        said = {name: value for name, value in asdict(act).items() if name != "administrator"}
-        row = AuditRow(id=0, at=now, signin=signin, outcome=outcome, code=code, **said)
+        row = AuditRow(id=0, at=now, signin=signin, outcome=outcome, code=code, **asdict(act))
         await self._store.add(row, records_max=self._records_max, before=now - self._age)
 
+    @needs(Right.SEE)  # the page of a task says who has done what
     async def list(
         self, project_id: str | None = None, *, start: int = 1, limit: int = 100, task_id: str | None = None
     ) -> Page[AuditRow]:
@@ -109,10 +105,12 @@ class Audit:
         total, rows = await self._store.list(project_id, start, limit, task_id)
         return Page(total, rows)
 
+    @needs(Right.VERIFY_AUDIT)
     async def verify(self) -> Verified:
         """Compare the records of all projects with their digests."""
         return await self._store.verify()
 
+    @needs(Right.INTERNAL)
     async def prune(self) -> None:
         """Remove records that are too old, and the oldest of each project and kind beyond the limit."""
         await self._store.prune(self._records_max, self._clock.now() - self._age)

@@ -14,6 +14,7 @@ from typing import Generic, TypeVar
 import structlog
 
 from shardlift.access.audit import note
+from shardlift.access.rights import Right, guarded, needs
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.model.requests import Credentials
 from shardlift.store.encryption import EncryptionError
@@ -50,6 +51,7 @@ class _Cache(Generic[T]):
         self._kept.put(name, (value, mark, now_s + _CACHED_S))
 
 
+@guarded
 class Keys:
     """The keys of all projects."""
 
@@ -61,6 +63,7 @@ class Keys:
         self._used: Cache[str, float] = Cache(_CACHED_MAX)
         self._writing: set[asyncio.Task[None]] = set()
 
+    @needs(Right.MANAGE_MASTER_KEY)
     async def check(self) -> int:
         """Check that the master key opens every secret, and return how many there are. A server does so at its start.
 
@@ -69,6 +72,7 @@ class Keys:
         await self._store.forget_expired(self._clock.now())
         return await self._store.check()
 
+    @needs(Right.MANAGE_PROJECTS)
     async def create_project(self, name: str) -> Credentials:
         """Make a project with its first key, or neither."""
         project_id, new = uuid.uuid4().hex, _new_secrets()
@@ -76,6 +80,7 @@ class Keys:
         await self._store.add(project_id, new, "", self._clock.now(), project_name=name)
         return _credentials(project_id, name, new)
 
+    @needs(Right.MANAGE_PROJECTS)
     async def create_first_project(self, name: str, stage: Callable[[Credentials], None]) -> None:
         """Make a project with its first key, unless there is any project.
 
@@ -86,6 +91,7 @@ class Keys:
         if await self._store.add_first(project_id, name, new, self._clock.now(), lambda: stage(made)):
             note("project.create", project_id=project_id, subject=name)
 
+    @needs(Right.MANAGE_PROJECTS)
     async def create(
         self, project_id: str, name: str = "", *, administrator: bool = False, viewer: bool = False
     ) -> Credentials:
@@ -106,6 +112,7 @@ class Keys:
             )
         return await self._add(project_id, _new_secrets(), name, administrator=administrator, viewer=viewer)
 
+    @needs(Right.INTERNAL)
     async def add(self, project_id: str, ak: str, sk: str, token: str) -> Credentials:
         """Add a key with these secrets. Only for emulators and tests, whose keys everybody may know."""
         return await self._add(project_id, NewSecrets(ak, sk, token), "")
@@ -118,11 +125,13 @@ class Keys:
         project = await self._store.add(project_id, new, name, now, administrator=administrator, viewer=viewer)
         return _credentials(project_id, project, new)
 
+    @needs(Right.READ)
     async def list(self, project_id: str | None = None) -> tuple[KeyRow, ...]:
         """Return the keys without secrets, oldest first."""
         now = self._clock.now()
         return tuple(_without_past(row, now) for row in await self._store.list(project_id))
 
+    @needs(Right.MANAGE_PROJECTS)
     async def rotate(self, ak: str, overlap_s: int = OVERLAP_DEFAULT_S, project_id: str | None = None) -> Credentials:
         """Give a key new secrets. The old ones count for `overlap_s` more seconds, at most 30 days."""
         if not 0 <= overlap_s <= OVERLAP_MAX_S:
@@ -139,11 +148,13 @@ class Keys:
         row = await self._store.rotate(new, now + timedelta(seconds=overlap_s), now, project_id)
         return _credentials(row.project_id, row.project, new)
 
+    @needs(Right.MANAGE_PROJECTS)
     async def revoke(self, ak: str, project_id: str | None = None, *, last: bool = False) -> KeyRow:
         """Revoke a key at once. Raises UsageError for the last key of a project unless `last` is set."""
         note("key.revoke", project_id=project_id or await self._store.owner(ak), subject=ak)
         return await self._store.revoke(ak, project_id, last=last)
 
+    @needs(Right.MANAGE_MASTER_KEY)
     async def rotate_master(self) -> tuple[str, str, int]:
         """Make a new master key and encrypt every secret with it. Return (old id, new id, number of keys).
 
@@ -161,12 +172,14 @@ class Keys:
         await self._store.database.purge()
         return old, new, count
 
+    @needs(Right.MANAGE_MASTER_KEY)
     def master_ids(self) -> tuple[str, ...]:
         """Ids of the master keys in the file, the one that encrypts first."""
         return self._store.encryption.key_ids()
 
     # finding the key of a request
 
+    @needs(Right.SIGN_IN)
     async def find(self, ak: str, *, fresh: bool = False) -> Key | None:
         """Return the key with its secrets. `fresh`: read the database even if the cache has the key.
 
@@ -184,6 +197,7 @@ class Keys:
             self._found.put(ak, known, mark, now_s)
         return known
 
+    @needs(Right.SIGN_IN)
     async def find_token(self, token: str) -> Key | None:
         """The key that a token belongs to, without its secret."""
         digest = hashlib.sha256(token.encode()).hexdigest()
@@ -197,6 +211,7 @@ class Keys:
         key, until = known
         return key if until is None or now < until else None
 
+    @needs(Right.SIGN_IN)
     def used(self, ak: str) -> None:
         """Note the use of a key, at most once a minute. The request does not wait for this."""
         now_s = self._clock.elapsed_s()
@@ -208,6 +223,7 @@ class Keys:
         self._writing.add(writing)
         writing.add_done_callback(self._writing.discard)
 
+    @needs(Right.INTERNAL)
     async def flush(self) -> None:
         """Wait until all uses are written."""
         await asyncio.gather(*self._writing)

@@ -10,6 +10,7 @@ from datetime import datetime, timedelta
 from enum import IntEnum
 
 from shardlift.access.audit import note
+from shardlift.access.rights import Level, Right, guarded, needs
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.store.keys import token_digest
 from shardlift.store.sessions import SessionRow, SessionStore, Whose
@@ -35,6 +36,19 @@ class Role(IntEnum):
     ADMINISTRATOR = 3
     OWNER = 4
 
+    @classmethod
+    def of(cls, level: Level) -> Role:
+        """Return the role of a key with this level, or of the owner."""
+        return next(role for role in cls if _LEVELS[role] is level)
+
+
+_LEVELS = {
+    Role.VIEWER: Level.VIEWER,
+    Role.OPERATOR: Level.PROJECT,
+    Role.ADMINISTRATOR: Level.ADMINISTRATOR,
+    Role.OWNER: Level.OWNER,
+}
+
 
 @dataclass(frozen=True, slots=True)
 class Person:
@@ -47,6 +61,13 @@ class Person:
     ak: str = ""
     account: str = ""
     is_guest: bool = field(default=False, compare=False)
+
+    @property
+    def level(self) -> Level:
+        """Return the person's rights. A viewer without a key of their own has those of a guest, and shares no link."""
+        if self.role is Role.VIEWER and (self.is_guest or not self.key):
+            return Level.GUEST
+        return _LEVELS[self.role]
 
     @property
     def guest(self) -> Person:
@@ -94,6 +115,7 @@ class Opened:
     lasts: bool
 
 
+@guarded
 class Sessions:
     """Sessions and links. Only their digests are stored, so nobody can read a token from the database."""
 
@@ -101,6 +123,7 @@ class Sessions:
         self._store = store
         self._clock = clock
 
+    @needs(Right.SHARE)
     async def link(self, person: Person, *, shared: bool = False, wall: bool = False) -> str:
         """Return the token of a link that signs a person in: once within ten minutes, or `shared`, for a week.
 
@@ -113,11 +136,13 @@ class Sessions:
         kind = ("wall" if wall else "share") if shared else "link"
         return await self._add(person, kind, SHARE_S if shared else LINK_S)
 
+    @needs(Right.SIGN_IN)
     async def behind(self, link: str) -> Person | None:
         """Return as whom the link signs in, if it works."""
         row = await self._store.find(token_digest(link), self._clock.now())
         return _person(row) if row is not None and row.kind in _SESSIONS else None
 
+    @needs(Right.SIGN_IN)
     async def open(self, link: str) -> Opened:
         """Return a new session for this link. Raises NotFoundError if the link no longer works."""
         digest = token_digest(link)
@@ -132,14 +157,17 @@ class Sessions:
         token = await self._add(_person(row), _SESSIONS[row.kind], valid_s, "" if row.kind == "link" else digest)
         return Opened(token, lasts=row.kind == "wall")
 
+    @needs(Right.SIGN_IN)
     async def begin(self, person: Person) -> str:
         """Return the token of a new session."""
         return await self._add(person, "session", _SESSION_S)
 
+    @needs(Right.SIGN_IN)
     async def find(self, token: str) -> Person | None:
         """Return who is signed in with this token."""
         return (await self.find_all([token])).get(token)
 
+    @needs(Right.SIGN_IN)
     async def find_all(self, tokens: Collection[str]) -> dict[str, Person]:
         """Return who is signed in, by their token. The session of a wall lasts a week from now."""
         now, given = self._clock.now(), {token_digest(token): token for token in tokens}
@@ -149,6 +177,7 @@ class Sessions:
                 await self._store.prolong(row.token_sha256, now + timedelta(seconds=SHARE_S))
         return {given[row.token_sha256]: _person(row) for row in rows}
 
+    @needs(Right.SHARE)
     async def shared(self, person: Person) -> list[SharedLink]:
         """Return the links that the person can end, the newest first."""
         now, by_link = self._clock.now(), defaultdict(list)
@@ -157,6 +186,7 @@ class Sessions:
         links = [_shared(digest, rows) for digest, rows in by_link.items()]
         return sorted(links, key=lambda one: one.until or now, reverse=True)
 
+    @needs(Right.SHARE)
     async def end_shared(self, person: Person, link_id: str | None = None) -> None:
         """End this one of the links that the person can end, or all of them, and their sessions."""
         note("page.unshare", subject=person.name)
@@ -164,6 +194,7 @@ class Sessions:
             raise NotFoundError("you have no such shared link", remedy="it may have ended already")
         await self._store.remove_all(_OF_GUESTS, _makers(person), link_id)
 
+    @needs(Right.SIGN_OUT)
     async def end(self, token: str) -> None:
         await self._store.remove(token_digest(token))
 

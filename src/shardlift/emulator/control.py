@@ -7,10 +7,10 @@ from typing import Annotated, Protocol, cast
 from fastapi import APIRouter, Query, Request
 from pydantic import BaseModel, Field
 
+from shardlift.access.rights import Level
 from shardlift.emulator.calls import CALLS, check_call
 from shardlift.emulator.identity import CALL, Account
 from shardlift.emulator.journal import Journal, RequestDocument
-from shardlift.server.auth.callers import Rights
 from shardlift.server.errors import NOT_PERMITTED, ApiError
 from shardlift.server.native.access import SignedIn
 
@@ -37,7 +37,7 @@ class RequestList(BaseModel):
 async def _emulation(request: Request, caller: SignedIn) -> _Emulation:
     """Return the emulation if the caller is of its own project, or has more rights."""
     found = cast("_Emulation", request.app.state.emulation)
-    if found.account is None or (caller.rights <= Rights.PROJECT and caller.project_id != found.account.project_id):
+    if found.account is None or (caller.level <= Level.PROJECT and caller.project_id != found.account.project_id):
         raise ApiError(NOT_PERMITTED)
     return found
 

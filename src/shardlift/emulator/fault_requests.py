@@ -9,6 +9,7 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 
+from shardlift.access.rights import Right, guarded, needs
 from shardlift.emulator.calls import check_call
 from shardlift.errors import UsageError
 from shardlift.execution.backend import Backend
@@ -90,12 +91,14 @@ class FaultRequest(BaseModel):
     )
 
 
+@guarded
 class Faults:
     """Adds, lists and clears the faults of one cluster at a time."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
 
+    @needs(Right.ADD_FAULTS)
     async def add(self, ref: str, request: FaultRequest, project_id: str | None = None) -> Fault:
         """Start a fault. Raises UsageError with the wrong field, or for a real cluster."""
         cluster = await self._service.cluster(ref, project_id)
@@ -122,10 +125,12 @@ class Faults:
         faults.add(simulated, fault)
         return fault
 
+    @needs(Right.READ)
     async def listed(self, ref: str, project_id: str | None = None) -> tuple[Fault, ...]:
         """Return the active faults, oldest first."""
         return faults.listed(self._simulated(await self._service.cluster(ref, project_id)))
 
+    @needs(Right.ADD_FAULTS)
     async def clear(self, ref: str, fault_id: str | None, project_id: str | None = None) -> tuple[Fault, ...]:
         """End one fault, or all with None, and repair what they broke. Returns them. Raises NotFoundError."""
         return faults.clear(self._simulated(await self._service.cluster(ref, project_id)), fault_id)

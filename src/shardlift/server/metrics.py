@@ -12,9 +12,10 @@ from prometheus_client.registry import Collector
 from starlette.responses import Response
 
 from shardlift import __version__
+from shardlift.access.rights import Level
 from shardlift.model import StepStatus, Task, TaskStatus, WaitKind, open_at
 from shardlift.planning.estimates.eta import eta
-from shardlift.server.auth.callers import Caller, Rights, authenticate
+from shardlift.server.auth.callers import Caller, authenticate
 from shardlift.service.service import Service
 from shardlift.store.journal import held_settings
 
@@ -35,7 +36,7 @@ _STATES = {
 async def show_metrics(request: Request) -> Response:
     """Answer a scrape. It needs a token of an access key, and sees the clusters that this key may see."""
     caller = await _caller(request)
-    text = await metrics_text(caller.service, None if caller.rights >= Rights.ADMINISTRATOR else caller.scope)
+    text = await metrics_text(caller.service, None if caller.level >= Level.ADMINISTRATOR else caller.scope)
     return Response(text, media_type=_TYPE)
 
 

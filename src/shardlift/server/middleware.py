@@ -1,4 +1,4 @@
-"""Gives each answer a request ID and its audit record. If a request crashes, the client gets a 500, not a traceback."""
+"""Gives each request an ID, an audit record, and a caller without rights. If it crashes, the client gets a 500."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import structlog
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from shardlift.access.audit import Act, acting
+from shardlift.access.rights import calling
 from shardlift.server.audit import write_record
 from shardlift.server.errors import SERVER_ERROR, ApiError
 
@@ -51,7 +52,7 @@ class RequestGuard:
                 message["headers"] = [*message["headers"], *_HEADERS, (b"x-request-id", request_id.encode())]
             await send(message)
 
-        with acting(act):
+        with acting(act), calling():
             try:
                 await self._app(scope, receive, answer)
             except Exception:

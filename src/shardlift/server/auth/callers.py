@@ -6,7 +6,6 @@ import asyncio
 import secrets
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field, fields, replace
-from enum import IntEnum
 from typing import TYPE_CHECKING, Annotated, cast
 
 import structlog
@@ -14,7 +13,7 @@ from fastapi import Depends, Path, Request, Security
 from fastapi.security import APIKeyHeader
 
 from shardlift.access.audit import SIGN_IN, current_act
-from shardlift.access.sessions import Role
+from shardlift.access.rights import Level, identify
 from shardlift.errors import NotFoundError, NotPermittedError
 from shardlift.model import Cluster
 from shardlift.server.auth.limits import Limits, ThrottledError
@@ -67,24 +66,6 @@ _TOKEN_HEADER = APIKeyHeader(
 )
 
 
-class Rights(IntEnum):
-    """What a caller may do. Each level includes those before it (docs/decisions/rights.md)."""
-
-    VIEWER = 0
-    PROJECT = 1
-    ADMINISTRATOR = 2
-    OWNER = 3
-
-    @classmethod
-    def of(cls, key: Key) -> Rights:
-        return cls.VIEWER if key.viewer else cls.ADMINISTRATOR if key.administrator else cls.PROJECT
-
-    @property
-    def role(self) -> Role:
-        """The same level on the page."""
-        return Role.OPERATOR if self is Rights.PROJECT else Role[self.name]
-
-
 @dataclass(frozen=True, slots=True)
 class Caller:
     """An authenticated request, with the project of its key and its whole body.
@@ -99,7 +80,7 @@ class Caller:
     project_id: str
     body: bytes
     scope: str | None = field(kw_only=True)
-    rights: Rights = field(default=Rights.PROJECT, kw_only=True)
+    level: Level = field(kw_only=True)
     token: str = field(default="", kw_only=True)
     ak: str = field(default="", kw_only=True)
 
@@ -132,22 +113,27 @@ async def authenticate(
     else:
         # Browsers and probes do this. It guesses no key, so it does not count as a refused sign-in.
         raise ApiError(UNAUTHENTICATED, "Neither Authorization nor X-Auth-Token was sent.")
-    act, rights = current_act(), Rights.of(key)
+    act, level = current_act(), level_of(key)
+    identify(level)
     if act is not None:
-        act.actor, act.project_id, act.administrator = key.ak, key.project_id, rights is Rights.ADMINISTRATOR
+        act.actor, act.project_id = key.ak, key.project_id
     wait_s = limits_of(request).keys.take(key.ak)
     if wait_s:
         raise ThrottledError(wait_s, "This key asks too often.")
     service.keys.used(key.ak)
     structlog.contextvars.bind_contextvars(project_id=key.project_id)
-    if rights is Rights.VIEWER and request.method != "GET" and request.scope["route"].path not in _OF_VIEWERS:
+    if level is Level.VIEWER and request.method != "GET" and request.scope["route"].path not in _OF_VIEWERS:
         raise NotPermittedError("this key may only look", remedy="use a key that was created without --viewer")
     if body is None:
         body = await read_body(request)
     clock = cast("Clock", request.app.state.clock)
     return Caller(
-        service, clock, key.project_id, body, scope=key.project_id, rights=rights, token=key.token_sha256, ak=key.ak
+        service, clock, key.project_id, body, scope=key.project_id, level=level, token=key.token_sha256, ak=key.ak
     )
+
+
+def level_of(key: Key) -> Level:
+    return Level.VIEWER if key.viewer else Level.ADMINISTRATOR if key.administrator else Level.PROJECT
 
 
 def _is_owner(request: Request, token: str) -> bool:
@@ -159,9 +145,9 @@ async def _owner(service: Service, request: Request) -> Caller:
     act = current_act()
     if act is not None:
         act.door, act.actor = "command", f"user:{request.headers.get(_USER_HEADER, '')[:_USER_MAX]}"
-        act.administrator = True
+    identify(Level.OWNER)
     clock = cast("Clock", request.app.state.clock)
-    return Caller(service, clock, "", await read_body(request), scope=None, rights=Rights.OWNER)
+    return Caller(service, clock, "", await read_body(request), scope=None, level=Level.OWNER)
 
 
 async def css_caller(

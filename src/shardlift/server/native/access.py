@@ -10,9 +10,10 @@ from typing import Annotated
 from fastapi import Depends, Path, Query, Request
 from pydantic import Field
 
+from shardlift.access.rights import Level
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.model import Task
-from shardlift.server.auth.callers import Caller, Located, Rights, authenticate
+from shardlift.server.auth.callers import Caller, Located, authenticate
 from shardlift.server.errors import NOT_PERMITTED, ApiError
 from shardlift.server.names import Counted, Whole, is_name
 from shardlift.service.home.profile import default_project
@@ -33,7 +34,7 @@ async def scoped(
     """Return the caller with the scope of the request. 403 if it is not the caller's to choose."""
     if project is None or (project and project == caller.project_id):  # the owner of the home has no project
         return caller
-    if caller.rights < Rights.ADMINISTRATOR:  # before we look for it: the answer must not show which projects exist
+    if caller.level < Level.ADMINISTRATOR:  # before we look for it: the answer must not show which projects exist
         raise _forbidden("only an administrator's key may name another project", "leave out `project`")
     scope = None if project == ALL_PROJECTS else await caller.service.project_id(project)
     return replace(caller, scope=scope)
@@ -44,7 +45,7 @@ SignedIn = Annotated[Caller, Depends(scoped)]
 
 async def administrator(caller: SignedIn) -> Caller:
     """Return the caller, or 403."""
-    if caller.rights < Rights.ADMINISTRATOR:
+    if caller.level < Level.ADMINISTRATOR:
         remedy = "use an administrator's key; `shardlift credentials` on the server's machine shows one"
         raise _forbidden("only an administrator's key may do this", remedy)
     return caller
@@ -58,7 +59,7 @@ async def owner(caller: SignedIn) -> Caller:
 
 def require_owner(caller: Caller) -> None:
     """Raise the error 403 unless the caller owns the home."""
-    if caller.rights < Rights.OWNER:
+    if caller.level < Level.OWNER:
         remedy = "run the command on the server's machine, as the user that runs the server"
         raise _forbidden("only the owner of the server's home may do this", remedy)
 
@@ -74,7 +75,7 @@ async def located(cluster: ClusterRef, caller: SignedIn) -> Located:
         if is_name(cluster):
             return caller.at(await caller.service.cluster(cluster, caller.scope))
     except NotFoundError:
-        if caller.rights >= Rights.ADMINISTRATOR:
+        if caller.level >= Level.ADMINISTRATOR:
             raise
     raise NotFoundError("no such cluster", remedy="GET /api/v1/clusters lists yours")
 
@@ -82,7 +83,7 @@ async def located(cluster: ClusterRef, caller: SignedIn) -> Located:
 async def of_cluster(request: Request, cluster: ClusterRef, caller: SignedIn) -> Located:
     """Return the caller's cluster. 403 if a viewer asks for a check that would work on its hosts."""
     found = await located(cluster, caller)
-    checks = caller.rights is Rights.VIEWER and request.method != "GET"
+    checks = caller.level is Level.VIEWER and request.method != "GET"
     if checks and caller.service.backend.hosts(found.cluster).inspects:
         message = f"this key may only look, and a check of {found.cluster.name} works on its hosts"
         raise _forbidden(message, "use a key that was created without --viewer")
@@ -105,7 +106,7 @@ async def task_of_caller(task_id: Annotated[str, Path(description="Id of the tas
         if is_name(task_id):
             return await caller.service.task(task_id, caller.scope)
     except NotFoundError:
-        if caller.rights >= Rights.ADMINISTRATOR:
+        if caller.level >= Level.ADMINISTRATOR:
             raise
     raise NotFoundError("no such task", remedy="GET /api/v1/clusters/{cluster}/tasks lists a cluster's")
 
@@ -123,7 +124,7 @@ async def one_project(caller: Caller) -> str:
     """
     if caller.scope is not None:
         return caller.scope
-    if caller.rights is Rights.OWNER:
+    if caller.level is Level.OWNER:
         return await default_project(caller.service)
     raise UsageError("the request names no project", field="project", remedy="add `?project=NAME` to the URL")
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from fastapi import APIRouter, Request
 from pydantic import BaseModel, ConfigDict, Field
 
-from shardlift.access.sessions import OWNER, Person, with_key
-from shardlift.server.auth.callers import Rights
+from shardlift.access.rights import Level
+from shardlift.access.sessions import OWNER, Person, Role, with_key
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import SignedIn
@@ -33,9 +33,9 @@ class PageLink(BaseModel):
 async def make_page_link(request: Request, caller: SignedIn) -> PageLink:
     """The link has the rights of the key that asks for it. A shared link only lets people look."""
     body = native_parsed(PageLinkBody, caller.body)
-    project_id = None if caller.rights > Rights.PROJECT else caller.project_id
+    project_id = None if caller.level > Level.PROJECT else caller.project_id
     name, account = with_key(body.person or "someone", caller.ak), "" if caller.ak else OWNER
-    person = Person(name, caller.rights.role, project_id, caller.token, caller.ak, account)
+    person = Person(name, Role.of(caller.level), project_id, caller.token, caller.ak, account)
     link = await caller.service.sessions.link(person.guest if body.shared else person, shared=body.shared)
     base, only_here = page_address(request)
     if not body.shared:  # who asks can reach this server where they have asked

@@ -7,8 +7,9 @@ from dataclasses import replace
 from fastapi import APIRouter, Request, Response
 from pydantic import BaseModel, ConfigDict, Field
 
+from shardlift.access.rights import Level
 from shardlift.model.requests import Credentials
-from shardlift.server.auth.callers import Caller, Rights
+from shardlift.server.auth.callers import Caller
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import Administrator, Owner
@@ -73,7 +74,7 @@ async def shown_once(request: Request, response: Response, caller: Caller, made:
     response.headers["Cache-Control"] = "no-store"
     shown = replace(made, url=str(request.base_url).rstrip("/"))
     key = await caller.service.keys.find(made.ak)
-    await keep_profile(caller.service, shown, first=caller.rights is Rights.OWNER and not (key and key.viewer))
+    await keep_profile(caller.service, shown, first=caller.level is Level.OWNER and not (key and key.viewer))
     return CredentialsDocument.model_validate(shown)
 
 

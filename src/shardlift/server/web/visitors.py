@@ -16,6 +16,7 @@ from fastapi import Depends, Request
 from starlette.responses import RedirectResponse, Response
 
 from shardlift.access.audit import current_act
+from shardlift.access.rights import identify
 from shardlift.access.sessions import Person, Role
 from shardlift.errors import NotPermittedError, ShardliftError, UsageError
 from shardlift.model import Cluster, Task
@@ -162,7 +163,7 @@ async def visitor(request: Request) -> Visitor:
     act = current_act()
     if act is not None:
         act.door, act.actor, act.project_id = "page", f"person:{person.name}", person.project_id or ""
-        act.administrator = person.role >= Role.ADMINISTRATOR
+    identify(person.level)
     csrf = csrf_of(token)
     form = await read_form(request) if request.method == "POST" else {}
     if request.method == "POST" and not secrets.compare_digest(form.get("csrf", "").encode(), csrf.encode()):

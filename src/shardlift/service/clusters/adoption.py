@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
+from shardlift.access.rights import Right, guarded, needs
 from shardlift.config.settings import Settings
 from shardlift.errors import BusyError, EngineError, NotFoundError, ShardliftError, UsageError
 from shardlift.execution.backend import Backend
@@ -66,6 +67,7 @@ class OtherClusterError(UsageError):
         self.free = free
 
 
+@guarded
 class Adoption:
     """Adopts and forgets clusters. `held` takes a cluster's lease."""
 
@@ -80,6 +82,7 @@ class Adoption:
         self._clock = clock
         self._settings = settings
 
+    @needs(Right.ADOPT)
     async def adopt(self, project_id: str, name: str, access: Access, *, replaces: bool = False) -> Adopted:
         """Read the cluster, and store its nodes and its login. Does the same again for a cluster that is known.
 
@@ -143,6 +146,7 @@ class Adoption:
             len(answering | given),
         )
 
+    @needs(Right.ADOPT)
     async def free_name(self, project_id: str | None, name: str, cluster_uuid: str | None = None) -> str:
         """Return the name, or else one like it, that belongs to no cluster but the one with this id of the engine."""
         _, known = await self._store.clusters(project_id)
@@ -179,6 +183,7 @@ class Adoption:
             lease.over = True  # it goes with the cluster's row
             await self._store.add_cluster(cluster, instead_of=other)
 
+    @needs(Right.SEE)
     async def refreshed(self, cluster: Cluster, *, keep: bool = True) -> Cluster:
         """Return an adopted cluster with the releases that its nodes run now: people also upgrade nodes themselves.
 
@@ -197,6 +202,7 @@ class Adoption:
                 await self._store.replace_cluster(found)
         return found
 
+    @needs(Right.SEE)
     def as_it_runs(self, cluster: Cluster, members: Sequence[NodeSeen]) -> Cluster:
         """Return the cluster with the releases of these members, if it is adopted and idle."""
         if kind_of(cluster.driver).created or cluster.busy_with is not None:
@@ -210,6 +216,7 @@ class Adoption:
             cluster, nodes=nodes, engine=oldest.engine, version=oldest.version, image_id=self._image_id(oldest)
         )
 
+    @needs(Right.SEE)
     def logs_in(self, cluster: Cluster) -> bool:
         """Return whether Shardlift sends a password, a key or a certificate to the cluster."""
         if cluster.access is None:
@@ -217,6 +224,7 @@ class Adoption:
         access = access_of(self._encryption, cluster)
         return bool(access.authorization or access.client_pem)
 
+    @needs(Right.SEE)
     def units(self, cluster: Cluster) -> Mapping[str, str]:
         """Return the systemd unit of each node, by its name. Empty unless Shardlift has found them over SSH."""
         login = access_of(self._encryption, cluster).ssh if cluster.driver == SSH else None
@@ -255,6 +263,7 @@ class Adoption:
             access = replace(access, ssh=replace(access.ssh, units={**units, **access.ssh.units}))
         return replace(cluster, nodes=(*cluster.nodes, *down)), access
 
+    @needs(Right.ADOPT)
     async def forget(self, cluster: Cluster, lease: Lease, *, force: bool) -> None:
         """Remove the cluster from the database. Raises BusyError while settings that Shardlift changed are in force."""
         if not force:

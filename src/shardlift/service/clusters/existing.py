@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
+from shardlift.access.rights import Right, needs
 from shardlift.model import (
     ALLOCATION_ENABLE,
     Access,
@@ -52,6 +53,7 @@ class ExistingReport:
     refused: tuple[str, ...] = ()
 
 
+@needs(Right.CHECK_BY_URL)
 async def check_existing(
     access: Access, image: Image, *, strategy: Strategy, batch_size: int = 1, backup_check: bool = False
 ) -> ExistingReport:

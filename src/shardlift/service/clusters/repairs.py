@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from shardlift.access.audit import note
+from shardlift.access.rights import Right, guarded, needs
 from shardlift.errors import NotFoundError, RefusedError
 from shardlift.execution.backend import Backend
 from shardlift.hosts.at_once import on_each
@@ -20,6 +21,7 @@ def left_half_done(task: Task | None) -> tuple[str, ...]:
     return task.current if task is not None and task.status not in {TaskStatus.RUNNING, TaskStatus.SUCCESS} else ()
 
 
+@guarded
 class Repairs:
     """`held` takes a cluster's lease: nobody else acts on the cluster meanwhile."""
 
@@ -28,6 +30,7 @@ class Repairs:
         self._backend = backend
         self._held = held
 
+    @needs(Right.REPAIR)
     async def start_nodes(self, cluster: Cluster, names: Sequence[str]) -> None:
         """Start the engines of these nodes, unless they run. Does not wait until they have joined."""
         note("node.start", project_id=cluster.project_id, cluster_id=cluster.id, subject=some(names)[:128])
@@ -48,6 +51,7 @@ class Repairs:
             driver = able(self._backend.hosts(cluster), Driver, "start nodes")
             await on_each([cluster.node(name) for name in names], driver.start)
 
+    @needs(Right.REPAIR)
     async def allow_allocation(self, cluster: Cluster) -> None:
         """Switch on the allocation of shards, as the remedy of the rule `allocation_enabled` does."""
         note("cluster.allocation", project_id=cluster.project_id, cluster_id=cluster.id)

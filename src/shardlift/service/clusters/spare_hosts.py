@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 
 from shardlift.access.audit import note
+from shardlift.access.rights import Right, guarded, needs
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.execution.backend import Backend
 from shardlift.hosts.protocol import Owner
@@ -17,6 +18,7 @@ from shardlift.store.leases import Held, despite_late_renewals
 from shardlift.store.store import Store, set_access
 
 
+@guarded
 @dataclass(frozen=True)
 class SpareHosts:
     """Registers spare hosts. `held`: returns the cluster lease, because moves of nodes change the same data."""
@@ -26,10 +28,12 @@ class SpareHosts:
     _encryption: Encryption
     _held: Held
 
+    @needs(Right.READ)
     def of(self, cluster: Cluster) -> Mapping[str, str]:
         """Return the zone of each spare host."""
         return access_of(self._encryption, cluster).spare_hosts if cluster.access else {}
 
+    @needs(Right.NAME_PROGRAMS)
     async def add(self, cluster: Cluster, host: str, zone: str) -> Mapping[str, str]:
         """Register a host, or change its zone. Raises DriverError if no node could move there."""
         note("host.add", project_id=cluster.project_id, cluster_id=cluster.id, subject=host)
@@ -53,6 +57,7 @@ class SpareHosts:
             )
         return await despite_late_renewals(lambda: self._change(cluster, lambda known: {**known, host: zone}))
 
+    @needs(Right.NAME_PROGRAMS)
     async def remove(self, cluster: Cluster, host: str) -> Mapping[str, str]:
         """Forget a spare host. Changes nothing there."""
         note("host.remove", project_id=cluster.project_id, cluster_id=cluster.id, subject=host)

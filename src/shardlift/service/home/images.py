@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from shardlift.access.audit import note
+from shardlift.access.rights import Right, guarded, needs
 from shardlift.config.home import prepare_home
 from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 _PULLS_MAX = 2
 
 
+@guarded
 class ImageFiles:
     """Archives and unpacked engines of this home."""
 
@@ -31,6 +33,7 @@ class ImageFiles:
         self._settings = settings
         self._pulls = asyncio.Semaphore(_PULLS_MAX)
 
+    @needs(Right.READ)
     async def pulled(self, images: Iterable[Image]) -> frozenset[str]:
         """Return the ids of those images whose verified archive or engine is here."""
 
@@ -40,6 +43,7 @@ class ImageFiles:
 
         return await asyncio.to_thread(look)
 
+    @needs(Right.PULL_IMAGES)
     async def pull(self, image: Image, report: Progress) -> None:
         """Fetch, verify and unpack the image, unless it is here. Raises DriverError."""
         report.stage("waiting for other downloads")
@@ -50,6 +54,7 @@ class ImageFiles:
             report.stage(f"unpacking {image.reference}")
             await asyncio.to_thread(store.unpack, image)
 
+    @needs(Right.PULL_IMAGES)
     async def newer(self, images: Iterable[Image]) -> tuple[str, ...]:
         """Return the releases that the repository lists and these images lack, such as `opensearch:3.8.0`."""
 
@@ -64,6 +69,7 @@ class ImageFiles:
 
         return await asyncio.to_thread(look)
 
+    @needs(Right.ADD_IMAGES)
     async def add(self, file: str, description: str | None) -> Image:
         """Add the archive, or the image that a TOML file describes, to the catalogue. Raises UsageError.
 
@@ -99,6 +105,7 @@ class ImageFiles:
         Extras(self._settings.images_path).keep(extra, file)
         return image
 
+    @needs(Right.READ)
     async def extras(self, images: Iterable[Image]) -> Mapping[str, tuple[str, ...]]:
         """Return the packages and plugins that Shardlift can send to hosts, by the id of their image."""
 

@@ -9,8 +9,9 @@ from urllib.parse import urlencode
 from fastapi import APIRouter, HTTPException, Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
+from shardlift.access.rights import identify
 from shardlift.access.sessions import Person, Role, with_key
-from shardlift.server.auth.callers import Rights, key_of_token
+from shardlift.server.auth.callers import key_of_token, level_of
 from shardlift.server.auth.limits import ThrottledError
 from shardlift.server.errors import ApiError
 from shardlift.server.web import provider
@@ -88,9 +89,10 @@ async def sign_in(request: Request) -> Response:
             raise
         problem = "This token is not known. `shardlift credentials` shows the right one."
         return _sign_in_page(request, there, problem, 401)
+    identify(level_of(key))
     named = next((one.name or one.project for one in await service.keys.list(key.project_id) if one.ak == key.ak), "")
     project_id = None if key.administrator else key.project_id
-    person = Person(with_key(named, key.ak), Rights.of(key).role, project_id, key.token_sha256, key.ak)
+    person = Person(with_key(named, key.ak), Role.of(level_of(key)), project_id, key.token_sha256, key.ak)
     present = await _present(request)
     if present is not None and _must_ask(present.person, person):
         return RedirectResponse(f"/enter/{await service.sessions.link(person)}?{urlencode({'next': there})}", 303)
