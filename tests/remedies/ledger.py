@@ -106,7 +106,7 @@ LEDGER: dict[str, Tried | Untried] = {
     "by_hand._steps": Tried(8, _LINE, but="elasticsearch-oss, whose packages we cannot get"),
     "by_hand.restart_instruction": Tried(1, _UNIT, but="the units of Wazuh and Graylog"),
     "by_hand.upgrade_commands": Tried(1, _LINE),
-    "cluster_lead._repairs": Tried(2, f"{_HOSTS}test_the_commands_of_the_page_show_why_an_engine_ended_and_start_it"),
+    "of_cluster._repairs": Tried(2, f"{_HOSTS}test_the_commands_of_the_page_show_why_an_engine_ended_and_start_it"),
     "hosts._install": Tried(2, f"{_HOSTS}test_the_printed_lines_install_the_agent_and_its_right"),
     "installation.sh": Tried(1, f"{_AGENT}test_a_masked_and_a_missing_unit_are_named"),
     "next_start._password_found": Tried(2, _UNIT),
@@ -121,7 +121,7 @@ LEDGER: dict[str, Tried | Untried] = {
     "spare_fit._folder": Tried(2, f"{_HOSTS}test_a_spare_host_gets_the_folders_that_a_node_needs"),
     "spare_fit.misfits": Untried(1, "the hosts of the tests share one kernel, so sysctl would change this machine"),
     "commands.sudo": Tried(1, f"{_AGENT}test_sudo_needs_no_terminal_after_the_printed_line"),
-    "task_lead._remedies": Untried(1, "it only searches files"),
+    "of_task._remedies": Untried(1, "it only searches files"),
     # Commands on Shardlift's own machine
     "addresses.fingerprint": Tried(1, f"{_SHELL}test_the_fingerprint_of_openssl_is_understood"),
     "audit_export._append": Tried(1, f"{_SHELL}test_the_folder_of_the_audit_file_becomes_safe"),

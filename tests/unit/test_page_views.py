@@ -26,19 +26,22 @@ from shardlift.model import (
     Wait,
     WaitKind,
 )
+from shardlift.model.finding import FindingTag
 from shardlift.model.time_series import Point, Served, TimeSeries
 from shardlift.server.web.live import patch
 from shardlift.server.web.render import shown
-from shardlift.server.web.views import words
 from shardlift.server.web.views.choices import choices
-from shardlift.server.web.views.cluster import Survey, compared, node_rows
-from shardlift.server.web.views.history import AuditRecord
-from shardlift.server.web.views.lead import must_act, users
+from shardlift.server.web.views.cluster import compared, node_rows, with_cause
+from shardlift.server.web.views.markup import drawn, rich
 from shardlift.server.web.views.nodes import picture
 from shardlift.server.web.views.overview import overview
-from shardlift.server.web.views.standing import Standing, State
-from shardlift.server.web.views.task_lead import task_lead
-from shardlift.server.web.views.verdict import verdict
+from shardlift.summary import wording
+from shardlift.summary.data import AuditRecord, State
+from shardlift.summary.facts import must_act, users
+from shardlift.summary.of_check import verdict
+from shardlift.summary.of_task import task_summary
+from shardlift.summary.standing import Standing
+from shardlift.summary.standings import Survey
 from shardlift.watching.canary import Comparison, since_start
 from shardlift.watching.monitor import Reading
 from tests.support.clusters.observations import member
@@ -64,22 +67,22 @@ def with_row(one: Standing, at: int, **changes) -> Standing:
 
 
 def plain(markup: object) -> str:
-    return html.unescape(re.sub(r"<[^>]+>", "", str(markup))).replace("\xa0", " ")
+    return html.unescape(re.sub(r"<[^>]+>", "", str(drawn(markup)))).replace("\xa0", " ")
 
 
-def lead(one: Standing, *records: AuditRecord):
-    return task_lead(one, records, may_act=True)
+def summary(one: Standing, *records: AuditRecord):
+    return task_summary(one, records, may_act=True)
 
 
 def test_the_end_is_one_time_and_not_a_range() -> None:
     assert (
-        plain(lead(standing(2 * STEPS)).headline)
+        plain(summary(standing(2 * STEPS)).sentence)
         == "books upgrades node 3 of 3, and is done in about 14 minutes (03:03)"
     )
 
 
 def test_the_pace_is_that_of_the_nodes_that_are_done() -> None:
-    assert plain(lead(standing(2 * STEPS + 10)).facts[2].answer) == "13 min a node"
+    assert plain(summary(standing(2 * STEPS + 10)).facts[2].answer) == "13 min a node"
 
 
 def test_the_first_node_has_an_end_by_its_bytes() -> None:
@@ -87,25 +90,25 @@ def test_the_first_node_has_an_end_by_its_bytes() -> None:
     nodes = tuple((replace(node, leaving=Leaving(9, 2**40)),) for node in one.task.plan.nodes)
     one = replace(one, task=replace(one.task, plan=replace(one.task.plan, batches=nodes)))
     one = with_row(one, 0, progress={"bytes_left": 2**40, "recovery_limit_bytes_per_s": 100 * 2**20})
-    assert plain(lead(one).headline) == "books upgrades node 1 of 3. Its data alone needs about 9 hours more"
+    assert plain(summary(one).sentence) == "books upgrades node 1 of 3. Its data alone needs about 9 hours more"
     later = replace(with_row(one, 0, progress={"bytes_left": 2**39}), now=START + timedelta(hours=1))
-    assert "512.0 GiB of 1.0 TiB" in plain(lead(later).detail)
-    assert "about 5 hours more" in plain(lead(later).headline)
+    assert "512.0 GiB of 1.0 TiB" in plain(summary(later).detail)
+    assert "about 5 hours more" in plain(summary(later).sentence)
 
 
 def test_everybody_sees_that_somebody_has_asked_for_a_pause() -> None:
-    found = task_lead(
+    found = task_summary(
         standing(STEPS + 3, paused=True), [AuditRecord(START, "ann", "pause", accepted=True)], may_act=False
     )
-    assert plain(found.headline) == "books pauses after data-2, as ann asked"
+    assert plain(found.sentence) == "books pauses after data-2, as ann asked"
 
 
 def test_limits_need_nobody() -> None:
     waits = Wait(WaitKind.GATES, "its gates", {"task_id": "t", "findings": [{"subject": TWO, "evidence": "90 ms"}]})
     one = standing(STEPS, between_nodes=waits, policy=Policy(gates=Gates(search_latency_ms=50)))
-    found = lead(one)
-    assert (found.facts[0].answer, found.buttons, one.state) == ("No", (), State.WAIT)
-    assert "data-2: 90 ms" in found.detail
+    found = summary(one)
+    assert (found.facts[0].answer, found.actions, one.state) == ("No", (), State.WAITING)
+    assert "data-2: 90 ms" in plain(found.detail)
     assert [choice.sure != "" for choice in choices(one) if choice.key == "remove_gates"] == [True]
 
 
@@ -113,11 +116,13 @@ def test_a_command_for_a_host_stands_once_and_whole() -> None:
     line = "sudo bash -ec 'DISABLE_INSTALL_DEMO_CONFIG=true apt-get install opensearch=3.4.0'"
     asked = Wait(WaitKind.HOST, f"you: on {ONE}, run `{line}`", {"task_id": "t", "node": ONE, "todo": f"run `{line}`"})
     one = with_row(standing(6, policy=Policy(by_hand=True)), 6, progress=asked.as_progress())
-    found = lead(one)
-    assert (plain(found.headline), found.commands) == ("books waits for you: run this on data-1", (line,))
+    found = summary(one)
+    assert (plain(found.sentence), found.commands) == ("books waits for you: run this on data-1", (line,))
     assert "apt-get" not in found.detail
-    away = with_row(one, 6, progress=replace(asked, reason=f"{ONE} to come back").as_progress())
-    assert plain(lead(away).headline) == "books waits until data-1 is back"
+    away = with_row(standing(10, policy=Policy(by_hand=True)), 10, progress=asked.as_progress())
+    assert plain(summary(away).sentence) == "books waits until data-1 is back"
+    again = summary(with_row(away, 10, progress=asked.as_progress() | {"came_back_as": "opensearch:2.19.4"}))
+    assert again.detail == "It has come back with its old release: run the command below."
 
 
 def test_a_canary_is_in_no_hurry_unless_replicas_are_missing() -> None:
@@ -127,7 +132,7 @@ def test_a_canary_is_in_no_hurry_unless_replicas_are_missing() -> None:
 
     def waits(**evidence: str):
         asked = Wait(WaitKind.APPROVAL, "approval", {"task_id": "t", **evidence})
-        return lead(with_row(one, SubStep.CLUSTER_REJOIN, progress=asked.as_progress()))
+        return summary(with_row(one, SubStep.CLUSTER_REJOIN, progress=asked.as_progress()))
 
     assert plain(waits().facts[0].why) == "There is no hurry"
     found = waits(missing_replicas="2 replicas are unassigned")
@@ -143,7 +148,7 @@ def test_a_node_is_down_only_if_nothing_explains_it() -> None:
     assert done.down == (ONE,)
     assert replace(done, seen=replace(done.seen, at=START + timedelta(minutes=9))).down == (), "that reading is old"
     ended = standing(3 * STEPS, there=(ONE, TWO), status=TaskStatus.SUCCESS, ended_at=START + timedelta(minutes=39))
-    assert (lead(ended).state, lead(ended).facts[2].answer) == (State.BAD, "Yes")
+    assert (summary(ended).state, summary(ended).facts[2].answer) == (State.TROUBLE, "Yes")
 
 
 def test_users_are_compared_with_the_level_that_the_task_has_stored() -> None:
@@ -156,7 +161,7 @@ def test_users_are_compared_with_the_level_that_the_task_has_stored() -> None:
     assert said(Served(10, 150)) == "No: Searches take 15 ms, and 12 ms before"
     assert said(Served(10, 120, refused=7)) == "Perhaps: Nodes have just refused 7 requests"
     silent = replace(standing(3), seen=Reading(START, problem="timeout", since=START))
-    assert (users(silent).answer, silent.state) == ("Nobody knows", State.BAD)
+    assert (users(silent).answer, silent.state) == ("Nobody knows", State.TROUBLE)
 
 
 def test_a_curve_has_a_gap_where_nobody_has_looked() -> None:
@@ -173,7 +178,7 @@ def test_no_refusal_is_only_claimed_for_a_whole_series() -> None:
     def headline(*loads: Served | None) -> str:
         points = tuple(Point(START + timedelta(seconds=15 * at), load, 0) for at, load in enumerate(loads))
         one = standing(3 * STEPS, status=TaskStatus.SUCCESS, ended_at=START + timedelta(minutes=39))
-        return plain(lead(replace(one, series=TimeSeries(points=points))).headline).removeprefix(
+        return plain(summary(replace(one, series=TimeSeries(points=points))).sentence).removeprefix(
             "books runs OpenSearch 3.4.0"
         )
 
@@ -186,26 +191,41 @@ def test_the_log_of_a_failure_is_only_drawn() -> None:
     evidence = {"error": "it ended: ERROR <b>", "log": ["first", "\tERROR <b>\x1b"]}
     one = standing(10, status=TaskStatus.FAILED, ended_at=START)
     one = with_row(one, 10, status=StepStatus.FAILED, end=START, evidence=evidence)
-    page = shown("node.html", standing=one, task=one.task, name=ONE, log=(), marked=lambda log: lead(one).log).main
+    page = shown(
+        "node.html",
+        standing=one,
+        task=one.task,
+        name=ONE,
+        log=(),
+        marked=lambda log: with_cause(summary(one).log, "ERROR"),
+    ).main
     assert "    ERROR &lt;b&gt;\\x1b</span>" in page
 
 
 def test_a_verdict_counts_in_words_and_shows_what_stops_a_node() -> None:
-    by_hand = replace(standing(), cluster=replace(CLUSTER, driver="adopted"))
-    jvm = Finding("jvm_options_fit", Severity.WARN, ONE, "it does not start if these nodes keep their file", "", "edit")
-    assert "if you mind one thing" in verdict(by_hand, "go", [jvm], ()).headline
-    assert verdict(standing(), "go", [jvm], ()).state is State.OK, "there, Shardlift adapts the file"
+    by_hand = replace(CLUSTER, driver="adopted")
+    jvm = Finding("jvm_options_fit", Severity.WARN, ONE, "an old file", "", "edit", FindingTag.NODE_WOULD_NOT_START)
+    assert "if you mind one thing" in verdict(by_hand, "go", [jvm], ()).sentence
+    assert verdict(CLUSTER, "go", [jvm], ()).state is State.OK, "there, Shardlift adapts the file"
     request = 'PUT _cluster/settings {"persistent": {"cluster.routing.allocation.enable": null}}'
-    off = Finding("allocation_enabled", Severity.BLOCK, "books", "off", "cluster.routing.allocation.enable is", request)
+    off = Finding(
+        "allocation_enabled",
+        Severity.BLOCK,
+        "books",
+        "off",
+        "seen",
+        request,
+        FindingTag.SHARDLIFT_CAN_ENABLE_ALLOCATION,
+    )
     found = verdict(by_hand, "go", [off], ())
-    assert found.headline == "books cannot go yet. Fix one thing first"
-    assert (found.todo[0].code, found.todo[0].buttons[0].label) == (request, "Send this request")
+    assert found.sentence == "books cannot go yet. Fix one thing first"
+    assert (found.steps[0].command, found.steps[0].actions[0].label) == (request, "Send this request")
 
 
 def test_only_pages_of_the_vendors_become_links() -> None:
-    said = words.rich("see https://docs.opensearch.org/latest/breaking-changes/. Or https://elastic.co.example.com/x")
+    said = rich("see https://docs.opensearch.org/latest/breaking-changes/. Or https://elastic.co.example.com/x")
     assert re.findall(r'href="([^"]+)"', said) == ["https://docs.opensearch.org/latest/breaking-changes/"]
-    assert "href" not in words.rich("https://github.com/elastic/../someone/else")
+    assert "href" not in rich("https://github.com/elastic/../someone/else")
 
 
 def test_nodes_show_all_their_copies_and_the_lines_of_their_disks() -> None:
@@ -215,7 +235,7 @@ def test_nodes_show_all_their_copies_and_the_lines_of_their_disks() -> None:
     one = replace(standing(), seen=Reading(START, GREEN, (full, member(TWO))))
     down, first, _ = node_rows(one, Survey({ONE: 60}, settings, None))
     assert (down.absent, first.copies, first.marks, first.is_full) == ("down", 60, (80, 90), True)
-    assert plain(words.part_of(11735662590, 104857600000)) == "10.9 of 97.7 GiB"
+    assert plain(wording.part_of(11735662590, 104857600000)) == "10.9 of 97.7 GiB"
 
 
 def test_the_first_node_stands_beside_old_ones() -> None:
@@ -239,7 +259,7 @@ def test_of_200_clusters_the_dead_one_is_first_and_the_rest_is_grouped() -> None
     dead = named("shop", seen=Reading(START, problem="refused", since=START))
     half = replace(named("half"), cluster=replace(CLUSTER, name="half", status=ClusterStatus.CREATING), newer=IMAGE)
     found = overview([*others, half, dead], {}, may_act=True)
-    assert (found.headline, found.state) == ("1 of 200 clusters is in trouble, and 1 waits for you", State.BAD)
+    assert (found.headline, found.state) == ("1 of 200 clusters is in trouble, and 1 waits for you", State.TROUBLE)
     assert [(row.standing.cluster.name, row.act) for row in found.rows] == [("shop", "See why"), ("half", "Open")]
     assert [(len(group.members), group.newer) for group in found.groups] == [(99, IMAGE), (99, None)]
     assert len(overview([*others, half, dead], {"filter": "failed"}, may_act=True).rows) == 1

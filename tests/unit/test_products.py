@@ -8,14 +8,15 @@ from dataclasses import replace
 import pytest
 
 from shardlift.engine import calls, parse
+from shardlift.execution.nodes.log_cause import refused_option
 from shardlift.model import EngineKind, NodeSeen, Policy, StepStatus, SubStep, TaskStatus, Version
 from shardlift.planning.advice.by_hand import instruction, new_source, restart_instruction, upgrade_commands
-from shardlift.server.web.views.cluster_lead import trouble_lead
+from shardlift.summary.of_cluster import trouble_summary
 from shardlift.watching.monitor import Reading
 from tests.support.clusters.observations import NEW, member
 from tests.support.clusters.samples import START
 from tests.unit.test_engine_parse import asked
-from tests.unit.test_page_views import GREEN, ONE, THREE, TWO, lead, standing, with_row
+from tests.unit.test_page_views import GREEN, ONE, THREE, TWO, standing, summary, with_row
 
 WAZUH = {"installed_as": "rpm", "home": "/usr/share/wazuh-indexer"}
 DATA_NODE = {"installed_as": "tar", "home": "/usr/share/graylog-datanode/dist/opensearch-2.19.4-linux-x64"}
@@ -71,7 +72,7 @@ def commands(reading: Reading, **more: object) -> list[str]:
     """Return what the page of an adopted cluster in trouble offers to copy."""
     one = standing()
     one = replace(one, cluster=replace(one.cluster, driver="adopted"), seen=reading, **more)
-    return [todo.code for todo in trouble_lead(one, may_act=True).todo if todo.code]
+    return [step.command for step in trouble_summary(one, may_act=True).steps if step.command]
 
 
 @pytest.mark.parametrize(
@@ -97,5 +98,11 @@ def test_the_page_looks_for_an_option_of_java_in_the_folder_of_the_package(place
     one = standing(int(SubStep.NODE_START), status=TaskStatus.FAILED)
     one = replace(one, cluster=replace(one.cluster, driver="ssh"), seen=Reading(START, GREEN, nodes(place, TWO, THREE)))
     cause = "Unrecognized VM option 'UseConcMarkSweepGC'"
-    failed = with_row(one, SubStep.NODE_START, status=StepStatus.FAILED, desc=cause, evidence={"error": cause})
-    assert lead(failed).todo[0].code == (file and f"sudo grep -rn -e UseConcMarkSweepGC {file} {file}.d/")
+    failed = with_row(
+        one,
+        SubStep.NODE_START,
+        status=StepStatus.FAILED,
+        desc=cause,
+        evidence={"error": cause, "jvm_option": refused_option(cause)},
+    )
+    assert summary(failed).steps[0].command == (file and f"sudo grep -rn -e UseConcMarkSweepGC {file} {file}.d/")

@@ -16,9 +16,9 @@ from shardlift.access.sessions import SHARE_S, Person, Role
 from shardlift.model.requests import Credentials
 from shardlift.server.web.live import SIGNED_OUT, Renderings
 from shardlift.server.web.render import Shown
-from shardlift.server.web.views.standing import State
 from shardlift.store.keys import token_digest
 from shardlift.store.tables import session
+from shardlift.summary.data import State
 from shardlift.trials.time import run_virtual
 from tests.support.api.api_client import ApiClient, open_api
 from tests.support.api.page_client import Browser, entered, page_link, with_token

@@ -89,7 +89,7 @@ class ExistingAnswer(CheckAnswer):
         running = sorted({(node.release, f"{node.engine}:{node.version}") for node in seen.nodes})
         return cls.model_construct(
             **dict(check),
-            cluster=report.name,
+            cluster=report.cluster.name,
             running=[name for _, name in running],
             target=image.reference,
             nodes=len(seen.nodes),

@@ -10,9 +10,10 @@ from shardlift.model import Finding, Policy
 from shardlift.server.audit import CODE
 from shardlift.server.errors import native_error
 from shardlift.server.web.views.history import LIMITS
-from shardlift.server.web.views.words import rich, sentence
+from shardlift.server.web.views.markup import rich
 from shardlift.server.web.visitors import Visitor
 from shardlift.service.tasks.policies import policy_of
+from shardlift.summary.wording import sentence
 
 
 @dataclass(slots=True)

@@ -13,9 +13,14 @@ from starlette.responses import HTMLResponse
 
 from shardlift import __version__
 from shardlift.access.sessions import Role
-from shardlift.server.web.views import nodes, words
-from shardlift.server.web.views.standing import State, Work
+from shardlift.server.web.views import nodes
+from shardlift.server.web.views.buttons import button_of
+from shardlift.server.web.views.cluster import with_cause
+from shardlift.server.web.views.markup import drawn, rich
 from shardlift.server.web.visitors import Visitor
+from shardlift.summary import wording
+from shardlift.summary.data import State
+from shardlift.summary.phase import Phase
 from shardlift.text.printed import printable
 
 ASSETS = {"page.css": "text/css", "page.js": "text/javascript"}
@@ -23,12 +28,16 @@ ASSETS = {"page.css": "text/css", "page.js": "text/javascript"}
 _NO_TOKEN = 'name="csrf" value=""'  # noqa: S105 - an empty field, and no secret
 # For a tab: the sign in its title, and colour and shape of its icon.
 _TABS = {
-    State.BAD: ("✖", "#bb2029", "M4 5.5L5.5 4 8 6.5 10.5 4 12 5.5 9.5 8 12 10.5 10.5 12 8 9.5 5.5 12 4 10.5 6.5 8z"),
-    State.YOU: ("❗", "#cd7700", "M7 3h2v7H7zM7 11.5h2v2H7z"),
-    State.RUN: ("▶", "#2355d8", "M5.5 4l7 4-7 4z"),
-    State.WAIT: ("◷", "#59616d", "M7 3h2v5h4v2H7z"),
+    State.TROUBLE: (
+        "✖",
+        "#bb2029",
+        "M4 5.5L5.5 4 8 6.5 10.5 4 12 5.5 9.5 8 12 10.5 10.5 12 8 9.5 5.5 12 4 10.5 6.5 8z",
+    ),
+    State.NEEDS_OPERATOR: ("❗", "#cd7700", "M7 3h2v7H7zM7 11.5h2v2H7z"),
+    State.RUNNING: ("▶", "#2355d8", "M5.5 4l7 4-7 4z"),
+    State.WAITING: ("◷", "#59616d", "M7 3h2v5h4v2H7z"),
     State.UNKNOWN: ("", "#59616d", "M4 7h8v2H4z"),
-    State.NEW: ("✔", "#187545", "M8 3l4 4.5H9V13H7V7.5H4z"),
+    State.UPGRADABLE: ("✔", "#187545", "M8 3l4 4.5H9V13H7V7.5H4z"),
     State.OK: ("✔", "#187545", "M3 8.5L4.5 7 7 9.5 11.5 4.5 13 6 7 12.5z"),
 }
 
@@ -52,21 +61,14 @@ def environment() -> Environment:
         trim_blocks=True,
         lstrip_blocks=True,
         undefined=StrictUndefined,
-        finalize=_drawn,
+        finalize=drawn,
         auto_reload=False,
     )
-    made.filters |= {
-        name: getattr(words, name) for name in ("rich", "sentence", "size", "part_of", "span", "ms", "when")
-    }
-    made.filters["printable"] = printable
-    made.globals |= {"count": words.count, "release": words.release, "nouns": words.NOUNS, "nodes": nodes}
-    made.globals |= {"version": __version__, "Role": Role, "State": State, "Work": Work}
+    made.filters |= {name: getattr(wording, name) for name in ("sentence", "size", "part_of", "span", "ms", "when")}
+    made.filters |= {"printable": printable, "rich": rich, "button": button_of, "with_cause": with_cause}
+    made.globals |= {"count": wording.count, "release": wording.release, "nouns": wording.NOUNS, "nodes": nodes}
+    made.globals |= {"version": __version__, "Role": Role, "State": State, "Phase": Phase}
     return made
-
-
-def _drawn(value: object) -> object:
-    """Let a browser only draw what others have chosen. A name could turn the text behind it around."""
-    return value if isinstance(value, Markup) else printable(value)
 
 
 @cache

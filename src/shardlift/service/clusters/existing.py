@@ -44,7 +44,7 @@ class ExistingReport:
     `refused`: what Shardlift could not read, because the login lacks a privilege.
     """
 
-    name: str
+    cluster: Cluster
     seen: Observation
     image: Image
     check: CheckReport
@@ -83,7 +83,7 @@ async def check_existing(
     page = breaking_changes({(node.engine, node.version) for node in seen.nodes}, image)
     saved = last_snapshots(seen)
     check = CheckReport("", image.id, strategy, findings, plan, forecast, snapshots=saved, read_first=page)
-    return ExistingReport(name, seen, image, check, low_s, high_s, tuple(sorted(engine.refused)))
+    return ExistingReport(asked.cluster, seen, image, check, low_s, high_s, tuple(sorted(engine.refused)))
 
 
 def restart_under_way(seen: Observation) -> str | None:

@@ -20,21 +20,18 @@ from shardlift.model import Access, EngineKind, InstanceType, Simulation, SshLog
 from shardlift.model.requests import CreateCluster, NodeGroup
 from shardlift.model.values import WrongValueError, addresses
 from shardlift.planning.allocation.limits import zone_attribute
-from shardlift.server.web import standings
 from shardlift.server.web.forms import Form
 from shardlift.server.web.render import page, shown
 from shardlift.server.web.routes.jobs import Job, follow
-from shardlift.server.web.views import verdict
-from shardlift.server.web.views.lead import Lead
-from shardlift.server.web.views.standing import Standing, State
-from shardlift.server.web.views.words import release, text
 from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.clusters.adoption import OtherClusterError
 from shardlift.service.clusters.existing import check_existing, cluster_of
 from shardlift.service.home.profile import default_project
+from shardlift.summary import of_check, standings
+from shardlift.summary.data import State, Summary
+from shardlift.summary.wording import joined, release, text
 from shardlift.system.cache import Cache
 from shardlift.system.pem import pem_of
-from shardlift.watching.monitor import Reading
 
 T = TypeVar("T")
 
@@ -53,7 +50,11 @@ def first_visit(visit: Visitor, form: Form | None = None, **more: Any) -> HTMLRe
     roles = {engine: json.dumps(role_of(engine, upgrades=True), indent=1) for engine in EngineKind}
     rights = {"is_owner": visit.may(Role.OWNER), "is_administrator": visit.may(Role.ADMINISTRATOR)}
     part = shown(
-        "add.html", form=form, roles=roles, first=visit.request.scope["path"] == "/", **{"lead": None, **rights, **more}
+        "add.html",
+        form=form,
+        roles=roles,
+        first=visit.request.scope["path"] == "/",
+        **{"summary": None, **rights, **more},
     )
     return page(visit, part, status=form.status)
 
@@ -123,8 +124,8 @@ async def check_by_url(visit: Visit) -> HTMLResponse:
             members = await engine.nodes()
             zone = zone_attribute(await engine.settings(defaults=True), members)
             free = await service.adoption.free_name(visit.person.project_id, name, await engine.cluster_uuid())
-        cluster, now = cluster_of(name, members, zone, service.clock.now(), lambda _: ""), service.clock.now()
-        standing, form.values = Standing(cluster, Reading(now), now), {**form.values, "name": form["name"] or free}
+        cluster = cluster_of(name, members, zone, service.clock.now(), lambda _: "")
+        form.values = {**form.values, "name": form["name"] or free}
         goal = next(
             (
                 image
@@ -137,22 +138,14 @@ async def check_by_url(visit: Visit) -> HTMLResponse:
             newest = text(
                 "{} runs {}, the newest release that Shardlift knows", name, release(cluster.engine, cluster.version)
             )
-            return first_visit(visit, form, lead=Lead(State.OK, newest), to_know=())
+            return first_visit(visit, form, summary=Summary(State.OK, newest), to_know=())
         report = await check_existing(access, goal, strategy=Strategy.AUTO)
     except ShardliftError as error:
         form.refuse(visit, error, *_FIELDS)
         return first_visit(visit, form)
-    findings = report.check.findings
-    lead = verdict.verdict(
-        standing, f"go to {release(goal.engine, goal.version)}", findings, verdict.costs(standing, [report.check], None)
-    )
-    lead = replace(lead, detail="Shardlift has only read from it, and stored nothing. Add it below to go on.")
-    return first_visit(
-        visit,
-        form,
-        lead=lead,
-        to_know=verdict.to_know(standing, findings),
-    )
+    summary = of_check.existing_verdict(report)
+    summary = replace(summary, detail=joined((summary.detail, "Shardlift has stored nothing. Add it below to go on.")))
+    return first_visit(visit, form, summary=summary, to_know=of_check.to_know(cluster, report.check.findings))
 
 
 @router.post("/add")

@@ -12,19 +12,19 @@ from shardlift.access.sessions import Role
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, Snapshot
-from shardlift.server.web import standings
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import live_page, live_route
 from shardlift.server.web.render import Shown, page, shown
 from shardlift.server.web.routes.jobs import Job, follow
-from shardlift.server.web.routes.tasks import choices_page, task_lead_of, work_values
+from shardlift.server.web.routes.tasks import choices_page, work_values
+from shardlift.server.web.views.buttons import Button
 from shardlift.server.web.views.cluster import node_rows
-from shardlift.server.web.views.cluster_lead import idle_lead, trouble_lead
-from shardlift.server.web.views.lead import Button
-from shardlift.server.web.views.standing import Work
-from shardlift.server.web.views.words import NOUNS
 from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.operations import Progress
+from shardlift.summary import standings, summaries
+from shardlift.summary.facts import last_snapshot
+from shardlift.summary.phase import Phase
+from shardlift.summary.wording import NOUNS
 from shardlift.watching.monitor import FRESH_S
 
 router = APIRouter()
@@ -41,28 +41,25 @@ async def show_cluster(visit: Visit, name: str) -> Response:
         standing = await standings.of_cluster(service, await visit.cluster(name))
         cluster, task, survey = standing.cluster, standing.task, await standings.survey(service, standing)
         values = await work_values(service, standing)
-        if standing.is_idle:
-            well = standing.trouble is None
-            lead = (
-                idle_lead(standing, survey.saved if survey else None)
-                if well
-                else trouble_lead(standing, may_act=visit.acts)
-            )
-        else:
-            lead = await task_lead_of(service, standing, may_act=visit.acts, may_rebuild=visit.may(Role.ADMINISTRATOR))
+        saved, links = last_snapshot(survey.saved if survey else None, standing.now), []
+        summary = await summaries.of_cluster(
+            service, standing, saved, may_act=visit.acts, may_rebuild=visit.may(Role.ADMINISTRATOR)
+        )
         if (
             task is not None
             and not standing.is_idle
-            and standing.work not in {Work.PATH_WAITS, Work.PATH_BLOCKED, Work.INCOMPLETE}
+            and standing.phase not in {Phase.PATH_WAITS, Phase.PATH_BLOCKED, Phase.INCOMPLETE}
         ):
             # That page has what a person needs to decide.
-            there = Button(f"Open the {NOUNS[task.kind]}", f"/tasks/{task.id}", main=visit.acts, looks=True)
-            lead, values["choices"] = replace(lead, buttons=(there,), todo=(), log=(), commands=(), error=""), ()
+            links.append(Button(f"Open the {NOUNS[task.kind]}", f"/tasks/{task.id}", main=visit.acts))
+            summary, values["choices"] = replace(summary, actions=(), steps=(), log=(), commands=(), error=""), ()
         tasks = (await service.tasks(cluster.id, limit=_TASKS_SHOWN)).items
         past = [(one, standings.image_of(service, cluster, one.image_id)) for one in tasks]
         rights = {"may_act": visit.acts, "may_remove": visit.may(_removing(cluster)), "is_owner": visit.may(Role.OWNER)}
         rows, created = node_rows(standing, survey), kind_of(cluster.driver).created
-        return shown("cluster.html", **values, **rights, lead=lead, rows=rows, past=past, created=created)
+        return shown(
+            "cluster.html", **values, **rights, summary=summary, links=links, rows=rows, past=past, created=created
+        )
 
     return await live_page(visit, render)
 

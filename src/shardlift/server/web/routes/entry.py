@@ -16,7 +16,6 @@ from shardlift.server.auth.limits import ThrottledError
 from shardlift.server.errors import ApiError
 from shardlift.server.web import provider
 from shardlift.server.web.render import ASSETS, asset, icon, page, shown
-from shardlift.server.web.views.standing import State
 from shardlift.server.web.visitors import (
     Visit,
     Visitor,
@@ -28,6 +27,7 @@ from shardlift.server.web.visitors import (
     service_of,
     set_cookie,
 )
+from shardlift.summary.data import State
 
 router = APIRouter()
 

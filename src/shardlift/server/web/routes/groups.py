@@ -18,9 +18,9 @@ from shardlift.server.web.render import page, shown
 from shardlift.server.web.routes.jobs import Job, follow, job_of
 from shardlift.server.web.routes.upgrades import FIELDS, checked, form_of, request_of
 from shardlift.server.web.views.history import LIMITS
-from shardlift.server.web.views.verdict import Found, sorted_out
 from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.operations import Progress
+from shardlift.summary.of_check import Found, sorted_out
 
 router = APIRouter()
 

@@ -40,7 +40,7 @@ class Job:
 
 
 async def follow(visit: Visitor, operation: Operation, job: Job) -> Response:
-    """Lead to the page of the job, or at once to its result."""
+    """Summary to the page of the job, or at once to its result."""
     _jobs(visit).put(operation.id, replace(job, project_id=visit.person.project_id))
     operation = await visit.service.operations.show(operation.id, _QUICK_S)
     return done(visit, job.then(operation) if operation.status is OperationStatus.SUCCESS else f"/jobs/{operation.id}")

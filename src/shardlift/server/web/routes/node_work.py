@@ -16,13 +16,12 @@ from shardlift.hosts.protocol import Driver, Machines, Owner
 from shardlift.model import Cluster
 from shardlift.model.requests import MigrateRequest, Move, ReplaceRequest, RestartRequest
 from shardlift.planning.estimates.first_estimate import batches_s
-from shardlift.server.web import standings
 from shardlift.server.web.forms import Form
 from shardlift.server.web.render import page, shown
 from shardlift.server.web.routes.jobs import start_task
-from shardlift.server.web.views import verdict
 from shardlift.server.web.views.nodes import planned
 from shardlift.server.web.visitors import Visit, Visitor
+from shardlift.summary import of_check, standings, summaries
 
 router = APIRouter()
 
@@ -34,9 +33,6 @@ class Kind(StrEnum):
     RESTART = "restart"
     REPLACE = "replace"
     MOVE = "move"
-
-
-_WISHES = {Kind.RESTART: "restart these nodes", Kind.REPLACE: "replace this node", Kind.MOVE: "move these nodes"}
 
 
 def _request(visit: Visitor, cluster: Cluster, kind: Kind, form: Form) -> Move:
@@ -59,16 +55,15 @@ def _chosen(form: Form) -> str:
 async def _page(visit: Visitor, cluster: Cluster, kind: Kind, form: Form, *, check: bool) -> HTMLResponse:
     service, hosts = visit.service, visit.service.backend.hosts(cluster)
     standing = await standings.of_cluster(service, cluster)
-    values: Mapping[str, Any] = {"lead": None}
+    values: Mapping[str, Any] = {"summary": None}
     try:
         if check and not form.errors:
-            report = await service.check_move(_request(visit, cluster, kind, form))
+            request = _request(visit, cluster, kind, form)
+            report = await service.check_move(request)
             node_s = await standings.usual_restart_s(service, cluster)
             values = {
-                "lead": verdict.verdict(
-                    standing, _WISHES[kind], report.findings, verdict.costs(standing, [report], node_s)
-                ),
-                "to_know": verdict.to_know(standing, report.findings),
+                "summary": await summaries.of_move_check(service, cluster, request, report),
+                "to_know": of_check.to_know(cluster, report.findings),
                 "picture": None if report.plan is None else planned(report.plan, batches_s(report.plan, node_s)),
                 "timed": node_s is not None,
             }

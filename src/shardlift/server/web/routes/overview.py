@@ -8,16 +8,16 @@ from fastapi import APIRouter
 from starlette.responses import Response
 
 from shardlift.model import Task
-from shardlift.server.web import standings
 from shardlift.server.web.live import live_page, live_route
 from shardlift.server.web.render import Shown, shown
 from shardlift.server.web.routes.adding import first_visit
-from shardlift.server.web.routes.tasks import task_lead_of
-from shardlift.server.web.views.lead import users
 from shardlift.server.web.views.nodes import picture
 from shardlift.server.web.views.overview import FILTERS, overview
-from shardlift.server.web.views.standing import State, Work
 from shardlift.server.web.visitors import Visit, Visitor
+from shardlift.summary import standings, summaries
+from shardlift.summary.data import State
+from shardlift.summary.facts import users
+from shardlift.summary.phase import Phase
 
 router = APIRouter()
 
@@ -63,14 +63,16 @@ async def _wall(visit: Visitor, task: Task | None) -> Shown:
     everything = await standings.of_all(service, visit.person.project_id)
     view = overview(everything, {"group": "none"}, may_act=False)
     task = task or next(
-        (row.standing.task for row in view.rows if row.done is not None and row.standing.work is not Work.WINDOW), None
+        (row.standing.task for row in view.rows if row.done is not None and row.standing.phase is not Phase.WINDOW),
+        None,
     )
     if task is None:
         return shown("wall.html", view=view, filters=FILTERS, standing=None, now=service.clock.now())
     standing = await standings.of_cluster(service, await service.cluster(task.cluster_id), task)
     assert standing.task is not None, "it has got one"
-    others = sum(one.state is State.BAD for one in everything if one.cluster.id != task.cluster_id)
+    others = sum(one.state is State.TROUBLE for one in everything if one.cluster.id != task.cluster_id)
+    summary = await summaries.of_work(service, standing, may_act=False)
     return shown(
-        "wall.html", standing=standing, now=standing.now, lead=await task_lead_of(service, standing, may_act=False),
+        "wall.html", standing=standing, now=standing.now, summary=summary,
         users=users(standing), picture=picture(standing, standing.task, squares=True), others=others,
     )  # fmt: skip

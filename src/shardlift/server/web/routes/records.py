@@ -10,8 +10,8 @@ from shardlift.errors import ShardliftError
 from shardlift.server.web.forms import Form
 from shardlift.server.web.render import page, shown
 from shardlift.server.web.routes.jobs import Job, follow
-from shardlift.server.web.views.history import actor
 from shardlift.server.web.visitors import Visit, Visitor, done
+from shardlift.summary.summaries import actor
 
 router = APIRouter()
 

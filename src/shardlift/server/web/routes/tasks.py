@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import uuid
 from contextlib import suppress
-from dataclasses import replace
 from typing import Any
 from urllib.parse import urlencode
 
@@ -15,94 +14,45 @@ from shardlift.access.audit import note
 from shardlift.access.sessions import Role
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
-from shardlift.model import Fault, FaultKind, ReindexPlan, Task, TaskKind, TaskStatus
+from shardlift.model import Fault, FaultKind, Task, TaskKind, TaskStatus
 from shardlift.model.requests import PolicyChange
 from shardlift.planning.estimates.first_estimate import batches_s
 from shardlift.server.backends import Backends
-from shardlift.server.web import standings
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import live_page, live_route
 from shardlift.server.web.render import Shown, download, page, shown
 from shardlift.server.web.views import history
+from shardlift.server.web.views.buttons import Button
 from shardlift.server.web.views.choices import choices, in_a_terminal, next_node
 from shardlift.server.web.views.cluster import compared, marked, worth_reading
-from shardlift.server.web.views.cluster_lead import idle_lead, path_lead, too_old, trouble_lead
-from shardlift.server.web.views.history import LIMITS, AuditRecord
-from shardlift.server.web.views.lead import Button, Lead
+from shardlift.server.web.views.history import LIMITS
 from shardlift.server.web.views.nodes import picture
-from shardlift.server.web.views.standing import Standing, Work
-from shardlift.server.web.views.task_lead import task_lead
 from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.service import Service
 from shardlift.simulator import faults
 from shardlift.store.journal import changes_of
+from shardlift.summary import standings, summaries
+from shardlift.summary.phase import Phase
+from shardlift.summary.standing import Standing
 from shardlift.text.printed import command
 from shardlift.watching.canary import LOG_LINES, Comparison, compare
-from shardlift.watching.monitor import FRESH_S, OLD_S
+from shardlift.watching.monitor import FRESH_S
 
 router = APIRouter()
 
-_RECORDS_MAX = 200
 _PLAIN = {"approve", "pause", "resume", "retry", "abort"}
 _CHANGES = {"remove_gates": PolicyChange(gates={}), "remove_windows": PolicyChange(windows=[])}
 
 
-async def records_of(service: Service, task: Task) -> list[AuditRecord]:
-    """Return what people have done to the task, the newest first."""
-    return [
-        AuditRecord.of(row)
-        for row in (await service.audit.list(task.project_id, limit=_RECORDS_MAX, task_id=task.id)).items
-    ]
-
-
-async def task_lead_of(
-    service: Service,
-    standing: Standing,
-    *,
-    may_act: bool,
-    may_rebuild: bool = False,
-    records: list[AuditRecord] | None = None,
-) -> Lead:
-    """Return the main card of the work on a cluster. Its trouble comes first, unless the task explains that."""
-    work, task, path = standing.work, standing.task, standing.path
-    if work is Work.INCOMPLETE:
-        return idle_lead(standing, None)
-    told = work in {Work.FAILED, Work.DONE, Work.BY_HAND} or standing.superseded
-    if standing.trouble is not None and not told:
-        return trouble_lead(standing, may_act=may_act)
-    if path is not None and work in {Work.PATH_WAITS, Work.PATH_BLOCKED}:
-        goal, old = (
-            standings.image_of(service, standing.cluster, path.hops[path.begun].image_id),
-            await old_indices(service, standing),
-        )
-        indices = len(old.rebuilds) + len(old.findings) if old else None
-        return path_lead(standing, goal, may_act=may_act, may_rebuild=may_rebuild, old_indices=indices)
-    assert task is not None, "all other work has one"
-    return task_lead(standing, await records_of(service, task) if records is None else records, may_act=may_act)
-
-
-async def old_indices(service: Service, standing: Standing) -> ReindexPlan | None:
-    """Return the indices that hold up the next hop of the path."""
-    path, cluster = standing.path, standing.cluster
-    if path is None or not too_old(standing):
-        return None
-    image_id = path.hops[path.begun].image_id
-
-    async def ask(_last: ReindexPlan | None) -> ReindexPlan:
-        return await service.rebuilder.plan(cluster, service.backend.target(cluster, image_id))
-
-    return await service.monitor.kept(("old indices", cluster.id, image_id), ask, OLD_S / 2)
-
-
 async def work_values(service: Service, standing: Standing) -> dict[str, Any]:
-    """Return what the main card needs besides its lead: the choices, and the hops of a path."""
+    """Return what the main card needs besides its summary: the choices, and the hops of a path."""
     hops = standing.path.hops if standing.path is not None and len(standing.path.hops) > 1 else ()
     return {
         "standing": standing,
         "choices": choices(standing),
         "terminal": in_a_terminal(standing),
         "hops": [(hop, standings.image_of(service, standing.cluster, hop.image_id)) for hop in hops],
-        "old": await old_indices(service, standing),
+        "old": await summaries.old_indices(service, standing),
     }
 
 
@@ -116,15 +66,15 @@ async def _values(visit: Visitor, task_id: str, *, may_act: bool) -> dict[str, A
     """Return what the page of a task and its report share."""
     service = visit.service
     standing, task = await _standing(visit, task_id)
-    records, changes = await records_of(service, task), await changes_of(service.store.database, task.id)
+    records, changes = await summaries.records_of(service, task), await changes_of(service.store.database, task.id)
     guess_s: tuple[float, ...] = ()
-    if standing.work is Work.WINDOW and task.begun_at is None:
+    if standing.phase is Phase.WINDOW and task.begun_at is None:
         node_s = await standings.usual_restart_s(service, standing.cluster)
         guess_s = batches_s(task.plan, node_s) if node_s is not None or kind_of(standing.cluster.driver).real else ()
     return await work_values(service, standing) | {
         "task": task,
         "may_act": may_act,
-        "lead": await task_lead_of(
+        "summary": await summaries.of_work(
             service, standing, may_act=may_act, may_rebuild=may_act and visit.may(Role.ADMINISTRATOR), records=records
         ),
         "picture": picture(standing, task, guess_s),
@@ -141,29 +91,32 @@ async def show_task(visit: Visit, task_id: str) -> Response:
     async def render() -> Shown:
         values = await _values(visit, task_id, may_act=visit.acts)
         standing: Standing = values["standing"]
-        if standing.work in {Work.DONE, Work.STOPPED}:
-            values["lead"] = await _with_next_steps(visit, standing, values["lead"])
-        approval = await _approval(visit, standing) if standing.work is Work.APPROVAL else None
-        return shown("task.html", **values, approval=approval)
+        links = await _next_links(visit, standing) if standing.phase in {Phase.DONE, Phase.STOPPED} else []
+        approval = await _approval(visit, standing) if standing.phase is Phase.APPROVAL else None
+        return shown("task.html", **values, approval=approval, links=links)
 
     return await live_page(visit, render)
 
 
-async def _with_next_steps(visit: Visitor, standing: Standing, lead: Lead) -> Lead:
-    """Return the card of an ended task with its report, and with what follows it."""
+async def _next_links(visit: Visitor, standing: Standing) -> list[Button]:
+    """Return the links of an ended task: to its report, and to what follows it."""
     task, path, target = standing.task, standing.path, standing.target
     assert task is not None, "it has ended"
-    buttons = [Button("Download the report", f"/tasks/{task.id}/report", looks=True), *lead.buttons]
+    buttons = [Button("Download the report", f"/tasks/{task.id}/report")]
     hop = path.number_of(task.id) if path is not None else None
     if path is not None and hop is not None and hop < path.begun:
         buttons.append(
-            Button(
-                f"Open step {hop + 1} of {len(path.hops)}", f"/tasks/{path.hops[hop].task_id}", main=True, looks=True
-            )
+            Button(f"Open step {hop + 1} of {len(path.hops)}", f"/tasks/{path.hops[hop].task_id}", main=True)
         )
-    elif standing.work is Work.DONE and standing.trouble is not None:
-        buttons.append(Button("See what is wrong", f"/clusters/{task.cluster_id}", main=True, looks=True))
-    elif standing.work is Work.DONE and task.kind is TaskKind.UPGRADING and target and not standing.superseded:
+    elif standing.phase is Phase.DONE and standing.trouble is not None:
+        buttons.append(Button("See what is wrong", f"/clusters/{task.cluster_id}", main=True))
+    elif (
+        standing.phase is Phase.DONE
+        and task.kind is TaskKind.UPGRADING
+        and target
+        and not standing.superseded
+        and visit.acts
+    ):
         before = {node.from_version for node in task.plan.nodes}
         others = (await visit.service.clusters(task.project_id)).items
         alike = [
@@ -174,7 +127,7 @@ async def _with_next_steps(visit: Visitor, standing: Standing, lead: Lead) -> Le
         if waiting := sorted(free, key=lambda one: one.name):
             url = f"/clusters/{waiting[0].id}/upgrade?{urlencode({'image': target.reference})}"
             buttons.append(Button(f"Next: {waiting[0].name}", url, main=True))
-    return replace(lead, buttons=tuple(buttons))
+    return buttons
 
 
 async def _approval(visit: Visitor, standing: Standing) -> dict[str, Any]:

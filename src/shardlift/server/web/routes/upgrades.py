@@ -18,18 +18,17 @@ from shardlift.model import Cluster, PlannedHop, Strategy, Task
 from shardlift.model.requests import UpgradeRequest
 from shardlift.planning.estimates.first_estimate import batches_s
 from shardlift.server.http_server import URL_MAX_BYTES
-from shardlift.server.web import standings
 from shardlift.server.web.forms import Form
 from shardlift.server.web.render import download, page, shown
 from shardlift.server.web.routes.jobs import start_task
-from shardlift.server.web.views import verdict
 from shardlift.server.web.views.history import LIMITS, STRATEGIES
 from shardlift.server.web.views.nodes import planned
-from shardlift.server.web.views.standing import Standing, Work
-from shardlift.server.web.views.words import release
 from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.service import Service
 from shardlift.service.tasks.path_starts import snapshot_findings
+from shardlift.summary import of_check, standings, summaries
+from shardlift.summary.phase import Phase
+from shardlift.summary.standing import Standing
 from shardlift.work.checking.reports import HopReport
 
 router = APIRouter()
@@ -71,16 +70,9 @@ def request_of(service: Service, cluster: Cluster, form: Form) -> UpgradeRequest
     )
 
 
-def _needs_hops(service: Service, cluster: Cluster, request: UpgradeRequest) -> bool:
-    try:
-        return len(service.upgrade_paths.way(cluster, request)) > 1
-    except RefusedError:  # the check says why
-        return False
-
-
 async def checked(service: Service, cluster: Cluster, request: UpgradeRequest) -> tuple[HopReport, ...]:
     """Check each hop of the upgrade. Most have one."""
-    if _needs_hops(service, cluster, request):
+    if standings.hops_to(service, cluster, request.image) > 1:
         return (await service.upgrade_paths.plan(cluster, request)).hops
     hop = PlannedHop(cluster.engine, cluster.version, service.backend.target(cluster, request.image))
     return (HopReport(hop, await service.check(request), 0),)
@@ -90,13 +82,13 @@ async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, A
     """Check what the form asks for, and return all that its page and its report show."""
     service, cluster = visit.service, standing.cluster
     hosts, offered = service.backend.hosts(cluster), standings.releases_for(service, cluster)
-    unfinished = standing.target if standing.work in {Work.STOPPED, Work.FAILED} else None
+    unfinished = standing.target if standing.phase in {Phase.STOPPED, Phase.FAILED} else None
     usual = (
         unfinished if unfinished and unfinished.reference in {one.reference for one, _ in offered} else standing.newer
     )
     form.values = {"image": (usual or offered[0][0]).reference if offered else "", **form.values}
     hops: tuple[HopReport, ...] = ()
-    if form["image"] and not form.errors and (standing.is_idle or standing.work is Work.FAILED):
+    if form["image"] and not form.errors and (standing.is_idle or standing.phase is Phase.FAILED):
         if hosts.inspects:
             visit.require(Role.OPERATOR)  # this check works on the hosts
         try:
@@ -125,12 +117,11 @@ async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, A
     if any(one.id == goal.id for one, _ in offered):
         form.values = {**form.values, "image": goal.reference}
     findings, plan = [one for hop in hops for one in hop.check.findings], hops[0].check.plan
-    facts = verdict.costs(standing, [hop.check for hop in hops], node_s, snapshot=form["snapshot"] == "yes")
-    wish = f"go to {release(goal.engine, goal.version)}" + (f" in {len(hops)} steps" if len(hops) > 1 else "")
+    checks = [hop.check for hop in hops]
     return values | {
-        "lead": verdict.verdict(standing, wish, findings, facts, goal.reference),
+        "summary": await summaries.of_upgrade_check(service, cluster, checks, snapshot=form["snapshot"] == "yes"),
         "ready": not any(hop.blocking for hop in hops),
-        "to_know": verdict.to_know(standing, findings),
+        "to_know": of_check.to_know(cluster, findings),
         "picture": None if plan is None else planned(plan, batches_s(plan, node_s)),
         "timed": node_s is not None,
         "query": urlencode(form.values),
@@ -194,7 +185,7 @@ async def begin_upgrade(visit: Visit, name: str) -> Response:
             return done(visit, f"/clusters/{cluster.id}")
 
         async def start() -> Task:
-            if not _needs_hops(service, cluster, request):
+            if standings.hops_to(service, cluster, request.image) == 1:
                 return await service.upgrade(request, visit.person.project_id)
             return await service.task(
                 (await service.upgrade_paths.begin(cluster, request, reindex=reindex)).task_id or ""

@@ -7,11 +7,12 @@ from dataclasses import dataclass
 
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Task, TaskKind, TaskStatus
-from shardlift.server.web.views.standing import Standing, Work
-from shardlift.server.web.views.words import NOUNS, count, joined, text
+from shardlift.summary.phase import Phase
+from shardlift.summary.standing import Standing
+from shardlift.summary.wording import NOUNS, count, joined, text
 from shardlift.text.printed import command
 
-_VERBS = {Work.APPROVAL: "approve", Work.PAUSED: "resume", Work.PAUSES: "resume", Work.FAILED: "retry"}
+_VERBS = {Phase.APPROVAL: "approve", Phase.PAUSED: "resume", Phase.PAUSES: "resume", Phase.FAILED: "retry"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +32,7 @@ class Choice:
 def choices(standing: Standing) -> tuple[Choice, ...]:
     """Return the choices besides the next step. Those that break a person's own rules are only here."""
     cluster = standing.cluster
-    if standing.work in {Work.PATH_WAITS, Work.PATH_BLOCKED}:
+    if standing.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
         stays = f"All nodes stay with {cluster.version}."
         return (
             Choice(
@@ -43,14 +44,14 @@ def choices(standing: Standing) -> tuple[Choice, ...]:
                 name=cluster.name,
             ),
         )
-    if standing.task is None or standing.is_idle or standing.work in {Work.ENDS, Work.INCOMPLETE}:
+    if standing.task is None or standing.is_idle or standing.phase in {Phase.ENDS, Phase.INCOMPLETE}:
         return ()
     return tuple(_of_task(standing, standing.task))
 
 
 def _of_task(standing: Standing, task: Task) -> Iterator[Choice]:
     url, noun = f"/tasks/{task.id}", NOUNS[task.kind]
-    if standing.work is Work.WINDOW:
+    if standing.phase is Phase.WINDOW:
         then = f"The next node stops within a minute. The hours of this {noun} are removed."
         sure = "Yes, outside the maintenance window"
         yield Choice(
@@ -61,13 +62,15 @@ def _of_task(standing: Standing, task: Task) -> Iterator[Choice]:
             f"{url}/do/remove_windows",
             sure=sure,
         )
-    if standing.work is Work.LIMITS:
+    if standing.phase is Phase.LIMITS:
         then = "The next node begins whatever the load is. All limits are removed."
         sure = "Yes, although users may notice it"
         yield Choice(
             "remove_gates", "Go on, in spite of the limits", then, "Go on now", f"{url}/do/remove_gates", sure=sure
         )
-    hidden = standing.work in {Work.WINDOW, Work.LIMITS, Work.QUEUE, Work.UNREACHED} or standing.trouble is not None
+    hidden = (
+        standing.phase in {Phase.WINDOW, Phase.LIMITS, Phase.QUEUE, Phase.UNREACHED} or standing.trouble is not None
+    )
     if hidden and task.status is TaskStatus.RUNNING and not task.paused:  # otherwise the main card has this button
         yield Choice("pause", "Pause", "No node begins until someone resumes it.", "Pause", f"{url}/do/pause")
     yield Choice(
@@ -112,6 +115,6 @@ def _after_abort(standing: Standing, task: Task) -> str:
 
 def in_a_terminal(standing: Standing) -> str:
     """Return the command for the next step."""
-    if standing.task is None or standing.work in {Work.PATH_WAITS, Work.PATH_BLOCKED}:
+    if standing.task is None or standing.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
         return command("shardlift route show {}", standing.cluster.name)
-    return command("shardlift task {} {}", _VERBS.get(standing.work, "watch"), standing.task.id)
+    return command("shardlift task {} {}", _VERBS.get(standing.phase, "watch"), standing.task.id)

@@ -3,32 +3,19 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from shardlift.model import ClusterSettings, Node, NodeSeen, Observation, size_bytes
-from shardlift.planning.snapshots import LastSnapshots, last_snapshots
-from shardlift.server.web.views.standing import Standing
-from shardlift.server.web.views.words import joined, ms, text
+from shardlift.model import ClusterSettings, Node, NodeSeen, size_bytes
+from shardlift.summary.standing import Standing
+from shardlift.summary.standings import Survey
+from shardlift.summary.wording import joined, ms, quantity
 from shardlift.watching.canary import Comparison
 
 _WATERMARKS = ("low", "high", "flood_stage")
 _FULL, _LINES_SHOWN = 80, 10
 _SLOWER, _SLOWER_MS = 2, 20
 _LEVELS = {"Errors": re.compile(r"\b(ERROR|FATAL)\b"), "Warnings": re.compile(r"\bWARN(ING)?\b")}
-
-
-@dataclass(frozen=True, slots=True)
-class Survey:
-    """What takes longer to read, so it may be a minute old. `copies`: by node."""
-
-    copies: Mapping[str, int]
-    settings: ClusterSettings
-    saved: LastSnapshots
-
-    @classmethod
-    def of(cls, seen: Observation) -> Survey:
-        return cls({name: len(copies) for name, copies in seen.by_node.items()}, seen.settings, last_snapshots(seen))
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,8 +101,8 @@ def compared(standing: Standing, canary: str, found: Comparison | None) -> Itera
         heaps = _range([one.heap_used_percent for one in old])
         yield (
             "Memory in use",
-            text("{}&nbsp;%", new.heap_used_percent),
-            text("{}&nbsp;%", heaps),
+            quantity(f"{new.heap_used_percent} %"),
+            quantity(f"{heaps} %"),
             new.heap_used_percent > _FULL,
         )
     if new is not None:
@@ -139,3 +126,8 @@ def worth_reading(lines: Sequence[str]) -> tuple[tuple[str, str], ...]:
     rows = marked(lines)
     rank = sorted(range(len(rows)), key=lambda at: (at >= len(rows) - 2, rows[at][1] == "hit", bool(rows[at][1]), at))
     return tuple(rows[at] for at in sorted(rank[-_LINES_SHOWN:]))
+
+
+def with_cause(lines: Sequence[str], cause: str) -> tuple[tuple[str, str], ...]:
+    """Return the lines of a log, each with its class. Only those with the cause of a failure stand out."""
+    return tuple((line, "hit" if cause in line else "") for line in lines)

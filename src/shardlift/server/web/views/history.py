@@ -6,14 +6,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from shardlift.access.audit import ACCEPTED
 from shardlift.model import Policy, StepStatus, Strategy, SubStep, Task, TaskKind, TaskStatus
-from shardlift.server.web.views.standing import Standing, State
-from shardlift.server.web.views.words import NOUNS, count, joined, span, text
-from shardlift.store.audit import AuditRow
 from shardlift.store.journal import SettingChange
+from shardlift.summary.data import AuditRecord, State
+from shardlift.summary.standing import Standing
+from shardlift.summary.wording import NOUNS, count, joined, quantity, span, text
 
-_BEGINS = {"upgrade", "route.begin", "restart", "replace", "az_migrate"}
 _ACTIONS = {
     "approve": "approved the first node",
     "pause": "asked for a pause",
@@ -38,28 +36,6 @@ LIMITS = {
 
 
 @dataclass(frozen=True, slots=True)
-class AuditRecord:
-    """A record of the audit log about a task."""
-
-    at: datetime
-    who: str
-    action: str
-    accepted: bool
-
-    @property
-    def begins(self) -> bool:
-        return self.action in _BEGINS
-
-    @classmethod
-    def of(cls, row: AuditRow) -> AuditRecord:
-        return cls(row.at, actor(row), row.action, row.outcome == ACCEPTED)
-
-
-def actor(row: AuditRow) -> str:
-    return row.actor.removeprefix("user:").removeprefix("person:")
-
-
-@dataclass(frozen=True, slots=True)
 class Moment:
     """A line of what has happened."""
 
@@ -76,25 +52,29 @@ def moments(standing: Standing, task: Task, records: Iterable[AuditRecord]) -> l
         said = text("{} {}{}", record.who, did, "" if record.accepted else ", but it was refused")
         found.append(
             Moment(
-                task.created_at if record.begins else record.at, State.UNKNOWN if record.accepted else State.BAD, said
+                task.created_at if record.begins else record.at,
+                State.UNKNOWN if record.accepted else State.TROUBLE,
+                said,
             )
         )
     if not any(one.at == task.created_at for one in found):
-        found.append(Moment(task.created_at, State.RUN, f"The {noun} began"))
+        found.append(Moment(task.created_at, State.RUNNING, f"The {noun} began"))
     new = f"runs {standing.target.version}" if standing.target and task.kind is TaskKind.UPGRADING else "is done"
     for row in (row for row in task.steps if row.begin is not None):
         begin = task.steps_of(row.node)[0].begin if row.order == SubStep.TASK_STATUS_UPDATE else None
         if row.status is StepStatus.FAILED and row.end is not None:
-            found.append(Moment(row.end, State.BAD, text("{} failed at its {}", names.one(row.node), row.name.lower())))
+            found.append(
+                Moment(row.end, State.TROUBLE, text("{} failed at its {}", names.one(row.node), row.name.lower()))
+            )
         elif row.order == SubStep.DATA_MIGRATION and row.begin is not None:
-            found.append(Moment(row.begin, State.RUN, text("{} began", names.one(row.node))))
+            found.append(Moment(row.begin, State.RUNNING, text("{} began", names.one(row.node))))
         elif begin is not None and (done_at := row.done_at) is not None:
             took = span((done_at - begin).total_seconds())
             found.append(Moment(done_at, State.OK, text("{} {}, after {}", names.one(row.node), new, took)))
     if task.ended_at is not None:
         good = task.status is TaskStatus.SUCCESS
         found.append(
-            Moment(task.ended_at, State.OK if good else State.BAD, f"The {noun} {'is done' if good else 'stopped'}")
+            Moment(task.ended_at, State.OK if good else State.TROUBLE, f"The {noun} {'is done' if good else 'stopped'}")
         )
     return sorted(found, key=lambda one: one.at, reverse=True)
 
@@ -115,7 +95,7 @@ def rules(task: Task) -> Iterator[tuple[str, str]]:
 
 def _limits(policy: Policy) -> str:
     limits = {} if policy.gates is None else policy.gates.limits
-    words = (text("{} {}&nbsp;{}", LIMITS[name][0], f"{limit:g}", LIMITS[name][1]) for name, limit in limits.items())
+    words = (text("{} {}", LIMITS[name][0], quantity(f"{limit:g} {LIMITS[name][1]}")) for name, limit in limits.items())
     return text("While {}", joined(words, ", or ")) if limits else ""
 
 

@@ -10,8 +10,11 @@ from statistics import median
 from shardlift.model import NodePlan, Plan, StepRow, StepStatus, SubStep, Task, TaskStatus
 from shardlift.planning.estimates.bytes_moved import bytes_left, bytes_moved
 from shardlift.server.web.views.plots import Axis, Curve, growth, round_up, speed
-from shardlift.server.web.views.standing import Standing, State, Work
-from shardlift.server.web.views.words import count, size, span, text, when
+from shardlift.summary.data import State
+from shardlift.summary.pace import Part, begun_rows, parts_of, work_s
+from shardlift.summary.phase import Phase
+from shardlift.summary.standing import Standing
+from shardlift.summary.wording import count, size, span, text, when
 
 BARS_MAX, NUMBERS_MAX = 24, 299
 PHASES = {
@@ -21,19 +24,9 @@ PHASES = {
     "hold": ("waits", "Waited for a person"),
     "fail": ("has failed", "Failed"),
 }
-_AWAY = range(SubStep.NODE_SHUTDOWN, SubStep.CLUSTER_REJOIN)
-_MINUTE_S, _USUAL_OF = 60, 9
+_MINUTE_S = 60
 
 Span = tuple[float, float]
-
-
-@dataclass(frozen=True, slots=True)
-class Part:
-    """A phase of a node. Times are those of the axis."""
-
-    phase: str
-    begin: float
-    end: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +42,7 @@ class Lane:
     @property
     def took_s(self) -> float:
         """Return its time without that of people."""
-        return sum(part.end - part.begin for part in self.parts if part.phase != "hold")
+        return work_s(self.parts)
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,13 +86,6 @@ def picture(standing: Standing, task: Task, guess_s: Sequence[float] = (), *, sq
     return Picture(lanes, axis, tuple(_curves(standing, task, lanes, axis)), zones, shades)
 
 
-def usual_s(standing: Standing, task: Task) -> float | None:
-    """Return the time of a node, by the last ones that are done. Waits for people do not count."""
-    last = set(standing.done[-_USUAL_OF:])
-    times = [_lane(standing, task, node, None, done=True).took_s for node in task.plan.nodes if node.name in last]
-    return median(times) if times else None
-
-
 def planned(plan: Plan, batches_s: Sequence[float]) -> Picture:
     """Return the picture of a plan that has not begun."""
     spans = _one_after_the_other(plan, batches_s, 0)
@@ -117,10 +103,10 @@ def _moves(node: NodePlan) -> str:
 
 def _expected(standing: Standing, task: Task, guess_s: Sequence[float]) -> dict[str, Span]:
     """Return when each node should be in work. Nothing while that depends on a person or on the load."""
-    if standing.work not in {Work.RUNS, Work.WINDOW} or standing.trouble is not None:
+    if standing.phase not in {Phase.RUNS, Phase.WINDOW} or standing.trouble is not None:
         return {}
     begin = max(standing.now, task.hold_until or standing.now).timestamp()
-    guessed = guess_s if task.begun_at is None and standing.work is Work.WINDOW else ()
+    guessed = guess_s if task.begun_at is None and standing.phase is Phase.WINDOW else ()
     return _one_after_the_other(task.plan, guessed if standing.eta is None else standing.eta.batches_s, begin)
 
 
@@ -133,8 +119,8 @@ def _one_after_the_other(plan: Plan, batches_s: Sequence[float], begin: float) -
 
 
 def _lane(standing: Standing, task: Task, node: NodePlan, plan: Span | None, *, done: bool) -> Lane:
-    rows = [row for row in task.steps_of(node.name) if row.begin is not None and row.status is not StepStatus.WAITING]
-    parts = _parts(rows, task, node, (task.ended_at or standing.now).timestamp())
+    rows = begun_rows(task, node)
+    parts = parts_of(task, node, standing.now)
     if done:
         return Lane(node.name, "done", span(parts[-1].end - parts[0].begin) if parts else "done", parts)
     if any(row.status is StepStatus.FAILED for row in rows):
@@ -147,33 +133,6 @@ def _lane(standing: Standing, task: Task, node: NodePlan, plan: Span | None, *, 
             node.name, "later", text("about {}", when(datetime.fromtimestamp(plan[0], UTC), standing.now)), (), plan
         )
     return Lane(node.name, "later", "as before" if standing.is_idle else "waits", parts)
-
-
-def _parts(rows: Sequence[StepRow], task: Task, node: NodePlan, until: float) -> tuple[Part, ...]:
-    """Join sub-steps to phases. A retried sub-step keeps its first begin, so each begins where the last ended."""
-    parts: list[Part] = []
-    for row in rows:
-        assert row.begin is not None, "only such rows"
-        end = done_at.timestamp() if (done_at := row.done_at) else until
-        for phase, to in _phases(row, task, node, end):
-            begin = parts[-1].end if parts else row.begin.timestamp()
-            if parts and parts[-1].phase == phase:
-                begin = parts.pop().begin
-            parts.append(Part(phase, begin, max(to, begin)))
-    return tuple(parts)
-
-
-def _phases(row: StepRow, task: Task, node: NodePlan, end: float) -> Iterator[tuple[str, float]]:
-    if row.status is StepStatus.FAILED:
-        yield "fail", end
-    elif row.order == SubStep.NODE_SHUTDOWN and task.policy.by_hand:  # the node runs until a person stops it
-        yield "hold", end
-    elif row.order == SubStep.CLUSTER_REJOIN and node.canary and row.approved_at is not None:
-        yield from (("hold", row.approved_at.timestamp()), ("back", end))
-    elif row.order == SubStep.CLUSTER_REJOIN and node.canary and not task.approved:
-        yield "hold", end
-    else:
-        yield "away" if row.order in _AWAY else "ready" if row.order < _AWAY.start else "back", end
 
 
 def _curves(standing: Standing, task: Task, lanes: Sequence[Lane], axis: Axis) -> Iterator[Curve]:
@@ -227,5 +186,5 @@ def _zones(standing: Standing, lanes: Sequence[Lane]) -> tuple[tuple[Zone, ...],
 
 def step_state(row: StepRow) -> State:
     """Return the icon of a sub-step."""
-    states = {StepStatus.WAITING: State.WAIT, StepStatus.RUNNING: State.RUN, StepStatus.SUCCESS: State.OK}
-    return states.get(row.status, State.BAD)
+    states = {StepStatus.WAITING: State.WAITING, StepStatus.RUNNING: State.RUNNING, StepStatus.SUCCESS: State.OK}
+    return states.get(row.status, State.TROUBLE)

@@ -6,28 +6,34 @@ import math
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import timedelta
 from typing import Any
 
-from shardlift.model import Health, Image, TaskKind, WaitKind
-from shardlift.server.web.views.cluster_lead import too_old
-from shardlift.server.web.views.standing import Standing, State, Trouble, Work
-from shardlift.server.web.views.task_lead import cause_of, ends_in_s
-from shardlift.server.web.views.words import NOUNS, about, at_time, count, release, text, when
+from shardlift.model import Health, Image, TaskKind
+from shardlift.summary.brief import brief
+from shardlift.summary.data import State
+from shardlift.summary.phase import Phase
+from shardlift.summary.standing import Standing, Trouble
+from shardlift.summary.wording import count, release
 
 ROWS_MAX, _PAGE = 50, 100
 # The filters by their name in the URL: their icon, their words, and the states that they show.
 FILTERS: Mapping[str, tuple[State, str, frozenset[State]]] = {
-    "failed": (State.BAD, "in trouble", frozenset({State.BAD})),
-    "you": (State.YOU, "wait for {}", frozenset({State.YOU})),
-    "running": (State.RUN, "in work", frozenset({State.RUN, State.WAIT})),
+    "failed": (State.TROUBLE, "in trouble", frozenset({State.TROUBLE})),
+    "you": (State.NEEDS_OPERATOR, "wait for {}", frozenset({State.NEEDS_OPERATOR})),
+    "running": (State.RUNNING, "in work", frozenset({State.RUNNING, State.WAITING})),
     "unknown": (State.UNKNOWN, "not known yet", frozenset({State.UNKNOWN})),
-    "new": (State.NEW, "can be upgraded", frozenset({State.NEW})),
+    "new": (State.UPGRADABLE, "can be upgraded", frozenset({State.UPGRADABLE})),
     "ok": (State.OK, "up to date", frozenset({State.OK})),
+}
+_LINKS = {
+    Phase.FAILED: "See why",
+    Phase.APPROVAL: "Review",
+    Phase.BY_HAND: "Get the command",
+    **dict.fromkeys((Phase.PAUSED, Phase.PATH_BLOCKED, Phase.INCOMPLETE), "Open"),
 }
 _URGENCY = tuple(State)
 _ORDERS: Mapping[str, Callable[[Standing], Any]] = {
-    "urgency": lambda one: (_URGENCY.index(one.state), one.trouble is None),
+    "urgency": lambda one: one.urgency,
     "name": lambda _one: 0,
     "version": lambda one: (one.cluster.engine, one.cluster.version),
     "nodes": lambda one: -len(one.cluster.nodes),
@@ -121,7 +127,7 @@ def _headline(counts: Mapping[str, int], total: int, you: str) -> str:
 
 def _needs_nothing(one: Standing) -> bool:
     green = one.seen.health is not None and one.seen.health.status is Health.GREEN
-    return one.state in {State.NEW, State.OK} and green and not one.is_mixed
+    return one.state in {State.UPGRADABLE, State.OK} and green and not one.is_mixed
 
 
 def _groups(standings: Sequence[Standing]) -> tuple[Group, ...]:
@@ -135,67 +141,20 @@ def _groups(standings: Sequence[Standing]) -> tuple[Group, ...]:
 def row(one: Standing, *, may_act: bool) -> Row:
     cluster, task, target = one.cluster, one.task, one.target
     url, version = f"/clusters/{cluster.id}", release(cluster.engine, cluster.version)
-    if task is not None and not one.is_idle and one.work not in {Work.PATH_WAITS, Work.PATH_BLOCKED, Work.INCOMPLETE}:
+    if (
+        task is not None
+        and not one.is_idle
+        and one.phase not in {Phase.PATH_WAITS, Phase.PATH_BLOCKED, Phase.INCOMPLETE}
+    ):
         url = f"/tasks/{task.id}"
         if task.kind is TaskKind.UPGRADING and target is not None:
             same = target.engine is cluster.engine
             version += f" to {target.version if same else release(target.engine, target.version)}"
-    strong, now, act = _trouble(one) if one.trouble is not None and one.work is not Work.FAILED else _work(one, may_act)
-    return Row(one, url, strong, now, version, act if may_act else "")
+    return Row(one, url, *brief(one, may_act=may_act), version, _link(one) if may_act else "")
 
 
-def _trouble(one: Standing) -> tuple[str, str, str]:
-    if one.trouble is Trouble.SILENT:
-        return "Does not answer", text("since {}", when(one.seen.since or one.seen.at, one.now)), "See why"
-    if one.trouble is Trouble.RED:
-        return (
-            "Red:",
-            f"{count(sum(one.seen.lost.values()), 'shard has', 'shards have')} no copy, so searches there fail",
-            "See why",
-        )
-    return text("{} {} down", one.names.some(one.down), "is" if len(one.down) == 1 else "are"), "", "Repair it"
-
-
-def _work(one: Standing, may_act: bool) -> tuple[str, str, str]:
-    task, path, your = one.task, one.path, "your" if may_act else "an"
-    if one.is_idle:
-        return "", _idle(one), "See the plan" if one.state is State.NEW else ""
-    if path is not None and one.work in {Work.PATH_WAITS, Work.PATH_BLOCKED}:
-        step = f"step {path.begun} of {len(path.hops)} is done" if path.begun else "it has not begun"
-        if one.work is Work.PATH_BLOCKED:
-            why = "indices are too old" if too_old(one) else "something must be fixed"
-            return f"Waits for {'you' if may_act else 'an operator'}:", f"{step}, and {why}", "Open"
-        queued = path.waits is not None and path.waits.kind is WaitKind.QUEUE and path.waits.evidence.get("before")
-        return "", f"Begins after {queued}" if queued else f"Goes on by itself; {step}", ""
-    if task is None or one.work is Work.INCOMPLETE:
-        return "Is not complete:", "its creation or deletion runs, or has broken off", "Open"
-    node, left_s = one.names.one(task.shown_node or ""), ends_in_s(one)
-    runs = f"The {NOUNS[task.kind]} runs"
-    if left_s is not None:
-        runs = text("Done in {} ({})", about(left_s), when(one.now + timedelta(seconds=left_s), one.now))
-    opens = at_time(task.hold_until, one.now) if task.hold_until else ""
-    cause = one.names.short(cause_of(one.failure)) if one.failure else ""
-    return {
-        Work.FAILED: (text("Failed at {}:", node), cause, "See why"),
-        Work.APPROVAL: (f"Waits for {your} approval", "of the first node", "Review"),
-        Work.BY_HAND: ("Waits for work", text("on {}", node), "Get the command"),
-        Work.PAUSED: ("Paused", "until someone resumes it", "Open"),
-        Work.PAUSES: ("", text("Pauses after {}", node), ""),
-        Work.ENDS: ("", "Ends at the next safe point", ""),
-        Work.WINDOW: ("", text("Continues by itself {}", opens), ""),
-        Work.LIMITS: ("", "Continues by itself when it is calm again", ""),
-        Work.QUEUE: ("", "Continues by itself when it is its turn", ""),
-        Work.UNREACHED: ("", "Waits until Shardlift reaches it or its host again", ""),
-    }.get(one.work, ("", runs, ""))
-
-
-def _idle(one: Standing) -> str:
-    health = one.seen.health
-    if health is None:
-        return "Has not answered yet"
-    if one.is_mixed:
-        return "Runs two versions"
-    if health.status is not Health.GREEN:
-        missing = count(health.unassigned + health.initializing, "copy is", "copies are")
-        return f"{health.status.capitalize()}: {missing} missing"
-    return "Up to date" if one.newer is None else f"{one.newer.version} is available"
+def _link(one: Standing) -> str:
+    """Return the words of the link to a person's next step."""
+    if one.trouble is not None and one.phase is not Phase.FAILED:
+        return "Repair it" if one.trouble is Trouble.DOWN else "See why"
+    return "See the plan" if one.state is State.UPGRADABLE else _LINKS.get(one.phase, "")

@@ -11,7 +11,8 @@ from functools import cached_property
 from markupsafe import Markup
 
 from shardlift.model.time_series import GAP_STEPS, Served, TimeSeries
-from shardlift.server.web.views.words import iso, ms, span, text
+from shardlift.server.web.views.markup import iso
+from shardlift.summary.wording import ms, span, text
 
 _STEPS_S = (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200, 86_400, 604_800)
 _TICKS_MAX, _TICKS_OF_PHONES = 8, 3

@@ -1,11 +1,11 @@
-"""How one cluster stands now. All pages take their answers from here, so they cannot contradict each other."""
+"""How one cluster stands now. Every summary is made from this."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from enum import Enum, StrEnum, auto
+from enum import Enum, auto
 from functools import cached_property
 
 from shardlift.model import (
@@ -25,23 +25,13 @@ from shardlift.model import (
 from shardlift.model.time_series import TimeSeries
 from shardlift.planning.estimates.eta import Eta, eta
 from shardlift.releases.packages import config_of, unit_of
-from shardlift.server.web.views.words import Names
+from shardlift.summary.data import State
+from shardlift.summary.phase import Phase, away_nodes, phase_of
+from shardlift.summary.wording import Names
 from shardlift.watching.monitor import Reading
 
 _ELECTION = timedelta(seconds=30)  # while a node is away, a cluster may be without a master for a moment
 _TURNS = (SubStep.NODE_SHUTDOWN, SubStep.CLUSTER_REJOIN)
-
-
-class State(StrEnum):
-    """The most urgent first. Each has its own icon, so colour is never alone."""
-
-    BAD = "bad"
-    YOU = "you"
-    RUN = "run"
-    WAIT = "wait"
-    UNKNOWN = "info"
-    NEW = "new"
-    OK = "ok"
 
 
 class Trouble(Enum):
@@ -52,45 +42,13 @@ class Trouble(Enum):
     DOWN = auto()
 
 
-class Work(Enum):
-    """Where the work of Shardlift on the cluster is.
-
-    STOPPED: a task has ended early, and nobody can retry it. PATH_WAITS, PATH_BLOCKED: before or between the tasks of
-    an upgrade path. UNREACHED: a task cannot reach the cluster or a host.
-    """
-
-    NONE = auto()
-    INCOMPLETE = auto()
-    RUNS = auto()
-    PAUSES = auto()
-    ENDS = auto()
-    WINDOW = auto()
-    LIMITS = auto()
-    QUEUE = auto()
-    UNREACHED = auto()
-    APPROVAL = auto()
-    BY_HAND = auto()
-    PAUSED = auto()
-    FAILED = auto()
-    STOPPED = auto()
-    DONE = auto()
-    PATH_WAITS = auto()
-    PATH_BLOCKED = auto()
-
-
-_WAITS = {
-    WaitKind.APPROVAL: Work.APPROVAL,
-    WaitKind.HOST: Work.BY_HAND,
-    WaitKind.PAUSE: Work.PAUSED,
-    WaitKind.GATES: Work.LIMITS,
-    WaitKind.WINDOW: Work.WINDOW,
-    WaitKind.QUEUE: Work.QUEUE,
-}
 _STATES = {
-    Work.FAILED: State.BAD,
-    **dict.fromkeys((Work.INCOMPLETE, Work.APPROVAL, Work.BY_HAND, Work.PAUSED, Work.PATH_BLOCKED), State.YOU),
-    **dict.fromkeys((Work.RUNS, Work.PAUSES, Work.ENDS), State.RUN),
-    **dict.fromkeys((Work.WINDOW, Work.LIMITS, Work.QUEUE, Work.UNREACHED, Work.PATH_WAITS), State.WAIT),
+    Phase.FAILED: State.TROUBLE,
+    **dict.fromkeys(
+        (Phase.INCOMPLETE, Phase.APPROVAL, Phase.BY_HAND, Phase.PAUSED, Phase.PATH_BLOCKED), State.NEEDS_OPERATOR
+    ),
+    **dict.fromkeys((Phase.PREPARES, Phase.RUNS, Phase.PAUSES, Phase.ENDS), State.RUNNING),
+    **dict.fromkeys((Phase.WINDOW, Phase.LIMITS, Phase.QUEUE, Phase.UNREACHED, Phase.PATH_WAITS), State.WAITING),
 }
 
 
@@ -118,26 +76,24 @@ class Standing:
         return Names(self.cluster)
 
     @cached_property
-    def work(self) -> Work:
+    def phase(self) -> Phase:
         task, path = self.task, self.path
         if self.cluster.status is not ClusterStatus.AVAILABLE:
-            return Work.INCOMPLETE
+            return Phase.INCOMPLETE
         if task is not None and task.status is TaskStatus.RUNNING:
-            return _running(task)
+            return phase_of(task)
         between = task is None or task.status is TaskStatus.SUCCESS or (path is not None and not path.begun)
         left = path is not None and path.status is UpgradePathStatus.RUNNING and path.begun < len(path.hops)
         if path is not None and left and between and not self.superseded:
             blocked = path.waits is not None and path.waits.kind is WaitKind.HOP_BLOCKED
-            return Work.PATH_BLOCKED if blocked else Work.PATH_WAITS
-        if task is None or task.status is TaskStatus.SUCCESS:
-            return Work.NONE if task is None else Work.DONE
-        retried = task.status is TaskStatus.FAILED and not task.aborting and not self.superseded
-        return Work.FAILED if retried else Work.STOPPED
+            return Phase.PATH_BLOCKED if blocked else Phase.PATH_WAITS
+        phase = Phase.NONE if task is None else phase_of(task)
+        return Phase.STOPPED if phase is Phase.FAILED and self.superseded else phase
 
     @cached_property
     def trouble(self) -> Trouble | None:
         seen = self.seen
-        if self.work is Work.INCOMPLETE or (seen.health is None and seen.since is None):
+        if self.phase is Phase.INCOMPLETE or (seen.health is None and seen.since is None):
             return None
         if seen.health is None:
             return None if self.away and seen.since and self.now - seen.since < _ELECTION else Trouble.SILENT
@@ -148,16 +104,21 @@ class Standing:
     @cached_property
     def state(self) -> State:
         if self.trouble is not None:
-            return State.BAD
-        if self.work in _STATES:
-            return _STATES[self.work]
+            return State.TROUBLE
+        if self.phase in _STATES:
+            return _STATES[self.phase]
         if self.seen.health is None:
             return State.UNKNOWN
-        return State.OK if self.newer is None else State.NEW
+        return State.OK if self.newer is None else State.UPGRADABLE
+
+    @property
+    def urgency(self) -> int:
+        """Return its place in a list: the lower, the earlier. A cluster in trouble comes before a failed task."""
+        return 2 * list(State).index(self.state) + (self.trouble is None)
 
     @property
     def is_idle(self) -> bool:
-        return self.work in {Work.NONE, Work.DONE, Work.STOPPED}
+        return self.phase in {Phase.NONE, Phase.DONE, Phase.STOPPED}
 
     @property
     def is_mixed(self) -> bool:
@@ -170,18 +131,17 @@ class Standing:
         task = self.task
         if task is None or task.status is not TaskStatus.RUNNING:
             return frozenset()
-        stopped = {row.node for row in task.steps if row.order == SubStep.NODE_SHUTDOWN and row.begin is not None}
-        return frozenset(stopped | {node.name for node in task.plan.nodes if node.repair}) - set(task.completed)
+        return frozenset(away_nodes(task))
 
     @cached_property
     def down(self) -> tuple[str, ...]:
         """Return the nodes that the cluster misses, although no task has them in work."""
-        if self.seen.health is None or self.work is Work.INCOMPLETE:
+        if self.seen.health is None or self.phase is Phase.INCOMPLETE:
             return ()
         there = {node.name for node in self.seen.nodes}
         missing = (node.name for node in self.cluster.nodes if node.name not in there and node.name not in self.away)
         if self.superseded and self.cluster.busy_with is not None:
-            return ()  # the page of the newer task knows which are away
+            return ()  # the standing of the newer task says which are away
         return tuple(name for name in missing if not self._is_back_since_reading(name))
 
     @property
@@ -220,16 +180,6 @@ class Standing:
         if self.task.status is TaskStatus.SUCCESS:
             return self.task.total
         return (*self.task.completed, *(row.node for row in self.task.steps if row.work_done))
-
-
-def _running(task: Task) -> Work:
-    if task.aborting:
-        return Work.ENDS
-    if task.waits is not None and task.waits.kind in _WAITS:
-        return _WAITS[task.waits.kind]
-    if task.between_nodes is not None:
-        return Work.UNREACHED
-    return Work.PAUSES if task.paused else Work.RUNS
 
 
 def last_turn(task: Task) -> datetime:

@@ -3,34 +3,63 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
-from shardlift.errors import ShardliftError
-from shardlift.model import Cluster, ClusterStatus, Image, Task, TaskStatus, UpgradePathStatus
+from shardlift.errors import RefusedError, ShardliftError
+from shardlift.model import (
+    Cluster,
+    ClusterSettings,
+    ClusterStatus,
+    Image,
+    Observation,
+    Task,
+    TaskStatus,
+    UpgradePathStatus,
+)
+from shardlift.model.requests import UpgradeRequest
 from shardlift.planning.estimates.first_estimate import restart_s
 from shardlift.planning.paths.upgrade_path import find_upgrade_path
-from shardlift.server.web.views.cluster import Survey
-from shardlift.server.web.views.standing import Standing, last_turn
+from shardlift.planning.snapshots import LastSnapshots, last_snapshots
 from shardlift.service.service import Service
 from shardlift.service.tasks.upgrade_types import targets
 from shardlift.store.time_series import series_of
+from shardlift.summary.standing import Standing, last_turn
 from shardlift.watching.monitor import FRESH_S, OLD_S, Reading
 
 _EARLIER_MAX = 3
 
 
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """What takes longer to read, so it may be a minute old. `copies`: by node."""
+
+    copies: Mapping[str, int]
+    settings: ClusterSettings
+    saved: LastSnapshots
+
+    @classmethod
+    def of(cls, seen: Observation) -> Survey:
+        return cls({name: len(copies) for name, copies in seen.by_node.items()}, seen.settings, last_snapshots(seen))
+
+
 async def of_all(service: Service, project_id: str | None) -> list[Standing]:
     """Return all clusters of the project, without the time series of their tasks."""
-    clusters = (await service.clusters(project_id)).items
+    return await of_clusters(service, (await service.clusters(project_id)).items)
+
+
+async def of_clusters(service: Service, clusters: Sequence[Cluster], fresh_s: float = OLD_S / 2) -> list[Standing]:
+    """Ask all these clusters at once, unless a reading is younger than `fresh_s`. A silent one is not known yet."""
     tasks = await service.newest_tasks([one.id for one in clusters], brief=True)
     paths, releases = await service.upgrade_paths.running(), _Releases(service)
-    found = await asyncio.gather(*(_read(service, releases, one, tasks.get(one.id), OLD_S / 2) for one in clusters))
+    found = await asyncio.gather(*(_read(service, releases, one, tasks.get(one.id), fresh_s) for one in clusters))
     return [replace(one, path=paths[one.cluster.id]) if one.cluster.id in paths else one for one in found]
 
 
-async def of_cluster(service: Service, cluster: Cluster, task: Task | None = None) -> Standing:
+async def of_cluster(
+    service: Service, cluster: Cluster, task: Task | None = None, fresh_s: float = FRESH_S
+) -> Standing:
     """Return the cluster with this task, or else with its newest one."""
     newest = (await service.newest_tasks([cluster.id])).get(cluster.id)
     superseded = task is not None and newest is not None and task.id != newest.id
@@ -40,9 +69,9 @@ async def of_cluster(service: Service, cluster: Cluster, task: Task | None = Non
     else:
         path = next((one for one in paths if one.number_of(task.id)), None)
     task = task if superseded else newest
-    found = replace(await _read(service, _Releases(service), cluster, task, FRESH_S), path=path, superseded=superseded)
+    found = replace(await _read(service, _Releases(service), cluster, task, fresh_s), path=path, superseded=superseded)
     if found.trouble is not None:
-        with suppress(ShardliftError):  # without the key, the page says that the cluster cannot be asked
+        with suppress(ShardliftError):  # without the key, the summary says that the cluster cannot be asked
             found = replace(found, units=service.adoption.units(cluster))
     return found if task is None else replace(found, series=await series_of(service.store.database, task.id))
 
@@ -59,7 +88,7 @@ async def _read(service: Service, releases: _Releases, cluster: Cluster, task: T
 
 
 class _Releases:
-    """The catalogue, for one rendering."""
+    """The catalogue, for one answer."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -114,3 +143,11 @@ def releases_for(service: Service, cluster: Cluster) -> list[tuple[Image, int]]:
         if image.id in near or hops > 1:
             found.setdefault(image.reference, (image, hops))
     return sorted(found.values(), key=lambda one: (one[0].engine is cluster.engine, one[0].version), reverse=True)
+
+
+def hops_to(service: Service, cluster: Cluster, image: str) -> int:
+    """Return how many upgrades lead to the image. 1 also if none does: its check says why. Raises NotFoundError."""
+    try:
+        return len(service.upgrade_paths.way(cluster, UpgradeRequest(cluster.id, image)))
+    except RefusedError:
+        return 1

@@ -1,4 +1,4 @@
-"""The main card of a task, for each state that it can be in."""
+"""The summary of a task, for each phase that it can be in."""
 
 from __future__ import annotations
 
@@ -6,30 +6,28 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from urllib.parse import urlencode
 
-from markupsafe import Markup
-
-from shardlift.execution.nodes.log_cause import cause_in
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import StepRow, StepStatus, SubStep, Task, TaskKind, paused
 from shardlift.model.time_series import Served
 from shardlift.planning.estimates.bytes_moved import bytes_left, bytes_moved, bytes_per_s, evacuations
-from shardlift.server.web.views.history import AuditRecord
-from shardlift.server.web.views.lead import Button, Fact, Lead, Todo, must_act, releases, users, version
-from shardlift.server.web.views.nodes import usual_s
-from shardlift.server.web.views.standing import Standing, State, Work
-from shardlift.server.web.views.words import (
+from shardlift.summary.data import Action, ActionKind, AuditRecord, Fact, State, Step, Summary
+from shardlift.summary.facts import must_act, releases, users, version
+from shardlift.summary.of_cluster import check_upgrade
+from shardlift.summary.pace import usual_s
+from shardlift.summary.phase import Absence, Phase, away_nodes
+from shardlift.summary.standing import Standing
+from shardlift.summary.wording import (
     NOUNS,
     about,
     at_time,
     count,
     cut,
     joined,
+    message,
     ms,
     part_of,
     release,
-    rich,
     roughly,
     sentence,
     size,
@@ -50,20 +48,19 @@ _RESULTS = {
     TaskKind.REPLACING: "has replaced {}",
     TaskKind.REBOOTING: "has restarted {}",
 }
-_LOG_LINES = 12
-_OPTION = re.compile(r"Unrecognized VM option '([\w+-]+)")
+_LOG_LINES, _HOSTS_MAX = 12, 3
 _COMMAND = re.compile(r"`([^`]+)`")
 
 
-def task_lead(standing: Standing, records: Sequence[AuditRecord], *, may_act: bool) -> Lead:
-    """Return the card of the task. `records`: what people have done to it, the newest first."""
+def task_summary(standing: Standing, records: Sequence[AuditRecord], *, may_act: bool) -> Summary:
+    """Return the summary of the task. `records`: what people have done to it, the newest first."""
     assert standing.task is not None, "the caller has looked"
-    return _LEADS[standing.work](_Teller(standing, standing.task, records, may_act))
+    return _SUMMARIES[standing.phase](_Teller(standing, standing.task, records, may_act))
 
 
 def ends_in_s(standing: Standing) -> float | None:
     """Return the seconds until the end, if it comes without a person and without luck."""
-    known = standing.work in {Work.RUNS, Work.WINDOW} and standing.trouble is None and standing.eta is not None
+    known = standing.phase in {Phase.RUNS, Phase.WINDOW} and standing.trouble is None and standing.eta is not None
     task = standing.task
     asks = task is not None and (task.policy.by_hand or (task.policy.canary and not task.approved))
     return standing.eta.left_s if known and standing.eta is not None and not asks else None
@@ -71,19 +68,21 @@ def ends_in_s(standing: Standing) -> float | None:
 
 def cause_of(row: StepRow) -> str:
     """Return why a sub-step has failed, in a few words: what the engine's log says, or else Shardlift's error."""
-    error = str(row.evidence.get("error") or row.desc)
-    logged = cause_in(log_of(row)).removeprefix(": ")
-    return cut(logged if logged and logged in error else error)
+    return cut(_whole_cause(row))
 
 
-def log_of(row: StepRow) -> tuple[str, ...]:
+def _whole_cause(row: StepRow) -> str:
+    return str(row.evidence.get("cause") or row.evidence.get("error") or row.desc)
+
+
+def _log_of(row: StepRow) -> tuple[str, ...]:
     log = row.evidence.get("log")
     return tuple(str(line) for line in log) if isinstance(log, list) else ()
 
 
 @dataclass(frozen=True)
 class _Teller:
-    """Says each state of one task."""
+    """Says each phase of one task."""
 
     standing: Standing
     task: Task
@@ -107,15 +106,16 @@ class _Teller:
     def _left(self) -> int:
         return len(self.task.total) - len(self.standing.done)
 
-    def _button(self, label: str, action: str, *, main: bool = False) -> Button:
-        return Button(label, f"/tasks/{self.task.id}/do/{action}", post=True, main=main)
+    def _action(self, kind: ActionKind, label: str = "", *, main: bool = False) -> Action:
+        how = command("shardlift task {} {}", kind, self.task.id)
+        return Action(kind, label or kind.capitalize(), how, main, self.task.cluster_id, task_id=self.task.id)
 
     def _by(self, action: str) -> AuditRecord | None:
         return next((one for one in self.records if one.action == action and one.accepted), None)
 
-    def _lead(
-        self, headline: Markup, detail: str, third: Fact, *buttons: Button, act: str = "No", why: str = ""
-    ) -> Lead:
+    def _summary(
+        self, said: str, detail: str, third: Fact, *actions: Action, act: str = "No", why: str = ""
+    ) -> Summary:
         standing = self.standing
         facts = (
             must_act(standing, may_act=self.may_act, answer=act, why=why),
@@ -123,7 +123,7 @@ class _Teller:
             third,
             version(standing),
         )
-        return Lead(standing.state, headline, detail, buttons, facts)
+        return Summary(standing.state, said, detail, actions, facts)
 
     def _after(self, label: str, why: str) -> Fact:
         eta = self.standing.eta
@@ -131,29 +131,40 @@ class _Teller:
 
     # it works
 
-    def runs(self) -> Lead:
+    def prepares(self) -> Summary:
+        waits, names = self.task.waits, self.standing.names
+        assert waits is not None, "that is this phase"
+        hosts = found if isinstance(found := waits.evidence.get("hosts"), dict) else {}
+        doing = [text("{} {}", names.one(host), what) for host, what in list(hosts.items())[:_HOSTS_MAX]]
+        more = count(len(hosts) - len(doing), "more host works", "more hosts work") if len(hosts) > len(doing) else ""
+        now = text("Now {}.", joined((*doing, more), "; ")) if hosts else names.message(f"It waits for {waits.reason}.")
+        third = Fact("Nodes left", str(self._left), "None stops before all hosts are ready")
+        said = text("{} prepares its hosts for the {}", self._name, self._noun)
+        return self._summary(said, now, third, self._action(ActionKind.PAUSE))
+
+    def runs(self) -> Summary:
         standing, total = self.standing, len(self.task.total)
         number = min(len(standing.done) + 1, total)
-        headline = text("{} {} node {} of {}", self._name, _VERBS[self.task.kind], number, total)
+        said = text("{} {} node {} of {}", self._name, _VERBS[self.task.kind], number, total)
         if (left_s := ends_in_s(standing)) is not None:
             end = when(standing.now + timedelta(seconds=left_s), standing.now)
-            headline = text("{}, and is done in {} ({})", headline, about(left_s), end)
+            said = text("{}, and is done in {} ({})", said, about(left_s), end)
         elif (moving_s := self._moving_s()) is not None:
-            headline = text("{}. Its data alone needs {} more", headline, about(moving_s))
+            said = text("{}. Its data alone needs {} more", said, about(moving_s))
         asks = self.task.policy.canary and not self.task.approved
         why = "But soon: the first node will wait for an approval" if asks else ""
-        return self._lead(headline, self._now(), self._progress(), self._button("Pause", "pause"), why=why)
+        return self._summary(said, self._now(), self._progress(), self._action(ActionKind.PAUSE), why=why)
 
     def _moving_s(self) -> float | None:
         speed, left = bytes_per_s(self.task, self.standing.now), bytes_left(self.task)
         return left / speed if speed and left >= 60 * speed else None
 
-    def _now(self) -> Markup:
+    def _now(self) -> str:
         rows = [row for row in self.task.steps if row.status is StepStatus.RUNNING]
         if not rows:
-            return Markup("Shardlift prepares the next node.")
+            return "Shardlift prepares the next node."
         row, names = rows[0], self.standing.names
-        waits = text(" It waits for {}.", rich(names.short(row.waits.reason))) if row.waits is not None else ""
+        waits = text(" It waits for {}.", names.message(row.waits.reason)) if row.waits is not None else ""
         if row.work_done:
             return text("All nodes are done, and Shardlift restores its settings.{}", waits)
         moved, left = next(((gone, left) for one, gone, left in evacuations(self.task) if one is row), (0, 0))
@@ -177,24 +188,24 @@ class _Teller:
             speed = bytes_per_s(task, now)
             pace = text(", at {} a second", size(speed)) if speed else ""
             return Fact("Data moved", size(bytes_moved(task)), text("{} are left{}", size(left), pace))
-        each_s, done = usual_s(self.standing, task), count(len(self.standing.done), "node")
+        each_s, done = usual_s(task, self.standing.done, now), count(len(self.standing.done), "node")
         if each_s is None or task.begun_at is None:
             return Fact("Pace", "Not known yet", "The first node shows it")
         return Fact("Pace", text("{} a node", span(each_s)), text("{} since {}", done, when(task.begun_at, now)))
 
-    def pauses(self) -> Lead:
+    def pauses(self) -> Summary:
         by, current = self._by("pause"), self.task.current
         where = text("after {}", self.standing.names.some(current)) if current else "before the next node"
-        headline = text("{} pauses {}, as {} asked", self._name, where, by.who if by else "someone")
+        said = text("{} pauses {}, as {} asked", self._name, where, by.who if by else "someone")
         third = Fact("Then", "It waits", "until someone resumes it")
-        return self._lead(headline, self._now(), third, self._button("Resume", "resume"))
+        return self._summary(said, self._now(), third, self._action(ActionKind.RESUME))
 
-    def ends(self) -> Lead:
+    def ends(self) -> Summary:
         by = self._by("abort")
-        headline = text(
+        said = text(
             "{} ends its {} at the next safe point, as {} asked", self._name, self._noun, by.who if by else "someone"
         )
-        return self._lead(headline, self._now(), Fact("Then", "Shardlift restores all settings"))
+        return self._summary(said, self._now(), Fact("Then", "Shardlift restores all settings"))
 
     @property
     def _noun(self) -> str:
@@ -202,38 +213,40 @@ class _Teller:
 
     # it waits by itself
 
-    def window(self) -> Lead:
+    def window(self) -> Summary:
         task, now = self.task, self.standing.now
         opens = at_time(task.hold_until, now) if task.hold_until else "in its next hours"
         hours = " or ".join(map(str, task.policy.windows))
         third = Fact("Nodes left", str(self._left), "Each begins only in these hours")
-        return self._lead(
+        return self._summary(
             text("{} continues by itself {}", self._name, opens),
             f"All is well. Its nodes may only begin in these hours: {hours}.",
             third,
         )
 
-    def limits(self) -> Lead:
+    def limits(self) -> Summary:
         gates = self.task.policy.gates
         third = Fact("If that lasts", "It pauses", text("after {}", roughly(gates.wait_timeout_s)) if gates else "")
-        return self._lead(text("{} continues by itself when it is calm again", self._name), self._over_limits(), third)
+        return self._summary(
+            text("{} continues by itself when it is calm again", self._name), self._over_limits(), third
+        )
 
-    def _over_limits(self) -> Markup:
+    def _over_limits(self) -> str:
         found = self.task.waits.evidence.get("findings") if self.task.waits else None
         seen = [f"{one['subject']}: {one['evidence']}" for one in found] if isinstance(found, list) else []
-        return rich(self.standing.names.short(f"It is above your limits. {'; '.join(seen[:3])}.")) if seen else Markup()
+        return self.standing.names.message(f"It is above your limits. {'; '.join(seen[:3])}.") if seen else ""
 
-    def queue(self) -> Lead:
+    def queue(self) -> Summary:
         before = count(self.task.queue_position or 1, "cluster")
         third = Fact("Its turn", f"After {before}", "SHARDLIFT_PROJECT_CLUSTERS_MAX says how many work at once")
-        return self._lead(text("{} continues by itself when it is its turn", self._name), "All is well.", third)
+        return self._summary(text("{} continues by itself when it is its turn", self._name), "All is well.", third)
 
-    def unreached(self) -> Lead:
-        assert self.task.between_nodes is not None, "that is this state"
-        reason = rich(f"It waits for {self.standing.names.short(self.task.between_nodes.reason)}.")
-        headline = text("{} waits, because Shardlift cannot reach it or one of its hosts", self._name)
-        return self._lead(
-            headline,
+    def unreached(self) -> Summary:
+        assert self.task.between_nodes is not None, "that is this phase"
+        reason = self.standing.names.message(f"It waits for {self.task.between_nodes.reason}.")
+        said = text("{} waits, because Shardlift cannot reach it or one of its hosts", self._name)
+        return self._summary(
+            said,
             reason,
             Fact("Nodes left", str(self._left)),
             act="If that lasts",
@@ -242,135 +255,139 @@ class _Teller:
 
     # it waits for a person
 
-    def approval(self) -> Lead:
+    def approval(self) -> Summary:
         standing = self.standing
         node = next(node.name for node in self.task.plan.nodes if node.canary)
         one, since = standing.names.one(node), self.task.steps_of(node)[SubStep.CLUSTER_REJOIN].begin or standing.now
         ask = "look at its first new node, then approve it" if self.may_act else "its first new node needs an approval"
-        empty = self.task.waits is not None and "takes no shards" in self.task.waits.reason
+        evidence = {} if self.task.waits is None else self.task.waits.evidence
+        empty = evidence.get("copies_held") == 0
         detail = text(
             "{} runs {}. {} It has waited since {}.", one, self._target,
             "It holds no data yet, so an error there harms nothing." if empty else "It takes no more data until then.",
             when(since, standing.now),
         )  # fmt: skip
         then = count(self._left - 1, "node follows", "nodes follow")
-        approve = self._button(f"Approve {standing.names.short(node)}", "approve", main=True)
+        approve = self._action(ActionKind.APPROVE, text("Approve {}", standing.names.message(node)), main=True)
         third = self._after("After the approval", then)
-        headline = text("{} waits for {}: {}", self._name, self._you, ask)
-        missing = "" if self.task.waits is None else str(self.task.waits.evidence.get("missing_replicas", ""))
+        said = text("{} waits for {}: {}", self._name, self._you, ask)
+        missing = str(evidence.get("missing_replicas", ""))
         if missing:
             detail = text("{} {}", detail, sentence(missing))
         why = "Soon, because replicas are missing" if missing else "There is no hurry"
-        return self._lead(headline, detail, third, approve, act="Yes", why=why)
+        return self._summary(said, detail, third, approve, act="Yes", why=why)
 
-    def by_hand(self) -> Lead:
+    def by_hand(self) -> Summary:
         waits, names = self.task.waits, self.standing.names
-        assert waits is not None, "that is this state"
+        assert waits is not None, "that is this phase"
         node, todo = str(waits.evidence.get("node", "")), str(waits.evidence.get("todo", ""))
         one, commands = names.one(node), tuple(_COMMAND.findall(todo))
         third = Fact("Then", "Nobody confirms anything", text("Shardlift sees that {} is back, and goes on", one))
         asks = f"{self._name} waits for {self._you}"
         if not todo:  # something has gone wrong on the hosts
-            reason = names.short(waits.reason.removeprefix("you: "))
-            return self._lead(
-                text("{}: {}", asks, rich(cut(reason))), rich(sentence(reason)), third, act="Yes", why="Now"
-            )
+            problem = str(waits.evidence.get("problem", ""))
+            said = text("{}: {}", asks, names.message(cut(problem))) if problem else asks
+            detail = names.message(sentence(problem or f"It waits for {waits.reason}"))
+            return self._summary(said, detail, third, act="Yes", why="Now")
         words = todo if len(commands) != 1 else _COMMAND.sub("the command below", todo)
-        if not waits.reason.startswith("you: "):
-            headline, again = (
+        came_back = "came_back_as" in waits.evidence
+        if away_nodes(self.task).get(node) is not Absence.DUE and not came_back:
+            said, again = (
                 text("{} waits until {} is back", self._name, one),
                 f"If the work there has broken off, {words}.",
             )
-            lead = self._lead(headline, rich(again), third, act="Only if it does not come back")
-            return replace(lead, commands=commands)
-        words = f"it has come back with its old release: {words}" if " came back as " in waits.reason else words
-        headline = text("{}: {} on {}", asks, "run this" if commands else "work", one)
+            summary = self._summary(said, message(again), third, act="Only if it does not come back")
+            return replace(summary, commands=commands)
+        words = f"it has come back with its old release: {words}" if came_back else words
+        said = text("{}: {} on {}", asks, "run this" if commands else "work", one)
         why = text("No hurry: {} works until it is stopped", one)
-        lead = self._lead(headline, rich(sentence(words)), third, self._button("Pause", "pause"), act="Yes", why=why)
-        return replace(lead, commands=commands)
+        summary = self._summary(
+            said, message(sentence(words)), third, self._action(ActionKind.PAUSE), act="Yes", why=why
+        )
+        return replace(summary, commands=commands)
 
-    def paused(self) -> Lead:
+    def paused(self) -> Summary:
         by, done = self._by("pause"), len(self.standing.done)
         where = f"after node {done} of {len(self.task.total)}" if done else "before its first node is done"
-        headline = text(
+        said = text(
             "{} is paused {}, until {} it", self._name, where, "you resume" if self.may_act else "an operator resumes"
         )
-        reason = rich(f"It waits for {self.task.waits.reason}.") if self.task.waits else ""
+        reason = message(f"It waits for {self.task.waits.reason}.") if self.task.waits else ""
         asked = by is not None and self.task.waits == paused(self.task.id)  # not by limits, nor by a restored backup
         who = text("{} paused it {}.", by.who, at_time(by.at, self.standing.now)) if by and asked else reason
         detail = joined(
             (self._over_limits() or who, "It may stay like this: both versions work side by side." if done else "")
         )
         third = self._after("After that", f"{count(self._left, 'node is', 'nodes are')} left")
-        resume = self._button("Resume", "resume", main=True)
-        return self._lead(headline, detail, third, resume, act="Yes", why="It does not go on by itself")
+        resume = self._action(ActionKind.RESUME, main=True)
+        return self._summary(said, detail, third, resume, act="Yes", why="It does not go on by itself")
 
-    def failed(self) -> Lead:
+    def failed(self) -> Summary:
         standing, row = self.standing, self.standing.failure
-        retry = self._button("Retry", "retry", main=True)
+        retry = self._action(ActionKind.RETRY, main=True)
         third = Fact(
             "After the retry", f"{count(self._left, 'node is', 'nodes are')} left", "It goes on where it has stopped"
         )
         if row is None:
-            headline = text(
-                "{}: the {} has failed. {}", self._name, self._noun, rich(cut(self.task.fail_message or ""))
-            )
-            return self._lead(headline, "", third, retry, act="Yes")
-        one, cause, log = standing.names.one(row.node), standing.names.short(cause_of(row)), log_of(row)
+            said = text("{}: the {} has failed. {}", self._name, self._noun, message(cut(self.task.fail_message or "")))
+            return self._summary(said, "", third, retry, act="Yes")
+        one, cause, log = standing.names.one(row.node), cause_of(row), _log_of(row)
         what = "does not start" if row.order == SubStep.NODE_START else f"has failed at its {row.name.lower()}"
-        headline = text("{}: {} {}. {}", self._name, one, what, rich(sentence(cause).removesuffix(".")))
+        said = text("{}: {} {}. {}", self._name, one, what, standing.names.message(sentence(cause).removesuffix(".")))
         runs = next((node.version for node in standing.seen.nodes if node.name == row.node), None)
         state = (
             text("{} is down.", one) if row.node in standing.down else text("{} runs {}.", one, runs) if runs else ""
         )
         detail = text("The {} has stopped. {}", self._noun, state)
-        shown = log[max(min(_hit(log, row), len(log) - _LOG_LINES + 2) - 2, 0) :][:_LOG_LINES]
-        lead = self._lead(headline, detail, third, act="Yes", why="It does not go on by itself")
-        todo = (*self._remedies(row), Todo("Then let Shardlift try again", buttons=(retry,)))
-        marked = tuple((line, "hit" if cause_of(row).removesuffix(" ...") in line else "") for line in shown)
+        whole = _whole_cause(row)
+        hit = next((at for at in reversed(range(len(log))) if whole in log[at]), len(log))
+        shown = log[max(min(hit, len(log) - _LOG_LINES + 2) - 2, 0) :][:_LOG_LINES]
+        summary = self._summary(said, detail, third, act="Yes", why="It does not go on by itself")
+        todo = (*self._remedies(row), Step("Then let Shardlift try again", actions=(retry,)))
         return replace(
-            lead, todo=todo, log=marked, error="\n".join((f"{self._name}: {row.node}: {row.name}: {row.desc}", *log))
+            summary,
+            steps=todo,
+            log=shown,
+            cause=whole,
+            error="\n".join((f"{self._name}: {row.node}: {row.name}: {row.desc}", *log)),
         )
 
-    def _remedies(self, row: StepRow) -> tuple[Todo, ...]:
+    def _remedies(self, row: StepRow) -> tuple[Step, ...]:
         cluster, names = self.standing.cluster, self.standing.names
-        if (option := _OPTION.search(cause_of(row))) and not kind_of(cluster.driver).created:
+        if (option := str(row.evidence.get("jvm_option", ""))) and not kind_of(cluster.driver).created:
             files = f"{self.standing.config}/jvm.options"
-            find = command("sudo grep -rn -e {} {} {}", option[1].lstrip("+-"), files, f"{files}.d/")
+            find = command("sudo grep -rn -e {} {} {}", option.lstrip("+-"), files, f"{files}.d/")
             find = find if self.standing.config else ""
-            return (Todo(text("Find the option on {}, and remove it", names.one(row.node)), code=find),)
+            return (Step(text("Find the option on {}, and remove it", names.one(row.node)), command=find),)
         found = row.evidence.get("findings")
         findings = found[:3] if isinstance(found, list) else []
         todo = [
-            Todo(rich(names.short(f"{one['subject']}: {one['reason']}")), rich(sentence(one["remedy"])))
+            Step(names.message(f"{one['subject']}: {one['reason']}"), message(sentence(one["remedy"])))
             for one in findings
         ]
         error, remedy = str(row.evidence.get("error", "")), str(row.evidence.get("remedy", "remove the cause"))
-        error = error if cause_of(row).endswith(" ...") else ""  # otherwise the headline has it
+        error = "" if cause_of(row) == _whole_cause(row) else error  # the sentence has a short cause already
         return tuple(todo) or (
-            Todo("Remove the cause", rich(names.short(f"{sentence(error) if error else ''} {sentence(remedy)}"))),
+            Step("Remove the cause", names.message(f"{sentence(error) if error else ''} {sentence(remedy)}")),
         )
 
     # it has ended
 
-    def stopped(self) -> Lead:
+    def stopped(self) -> Summary:
         standing, task, by = self.standing, self.task, self._by("abort")
         done = f"{len(standing.done)} of {count(len(task.total), 'node')}"
-        headline = text("{}: the {} has ended after {}", self._name, self._noun, done)
+        said = text("{}: the {} has ended after {}", self._name, self._noun, done)
         ended = text("{} ended it {}.", by.who, at_time(by.at, standing.now)) if by else ""
         cause = f"{standing.failure.node} had failed: {cause_of(standing.failure)}." if standing.failure else ""
         now = "" if standing.superseded or standing.seen.health is None else f"Now {releases(standing)}."
-        rest = Button(
-            "Upgrade the others" if standing.done else "Plan it again",
-            f"/clusters/{task.cluster_id}/upgrade?{urlencode({'image': task.image_id})}",
-            main=True,
-        )
-        buttons = (rest,) if task.kind is TaskKind.UPGRADING and not standing.superseded else ()
-        detail = joined((ended, rich(standing.names.short(cause)), now))
-        lead = self._lead(headline, detail, Fact("Nodes done", done), *buttons)
-        return replace(lead, state=State.UNKNOWN if standing.trouble is None else State.BAD)
+        label = "Upgrade the others" if standing.done else "Plan it again"
+        rest = check_upgrade(standing.cluster, label, task.image_id)
+        actions = (rest,) if task.kind is TaskKind.UPGRADING and not standing.superseded else ()
+        detail = joined((ended, standing.names.message(cause), now))
+        summary = self._summary(said, detail, Fact("Nodes done", done), *actions)
+        return replace(summary, state=State.UNKNOWN if standing.trouble is None else State.TROUBLE)
 
-    def done(self) -> Lead:
+    def done(self) -> Summary:
         standing, task, series = self.standing, self.task, self.standing.series
         nodes, total = count(len(task.total), "node"), series.total
         result = _RESULTS.get(task.kind, f"{'went to' if standing.superseded else 'runs'} {self._target}").format(nodes)
@@ -400,28 +417,24 @@ class _Teller:
             facts.append(Fact("Refused requests", f"{refused:,}", how))
         if standing.trouble is not None:
             facts[2:] = (must_act(standing, may_act=self.may_act), users(standing))
-        notes = rich(f" Note: {task.fail_message}.") if task.fail_message else ""
-        state = State.OK if standing.trouble is None else State.BAD
-        return Lead(state, text("{} {}", self._name, result), text("{}{}", detail, notes), facts=tuple(facts))
+        notes = message(f" Note: {task.fail_message}.") if task.fail_message else ""
+        state = State.OK if standing.trouble is None else State.TROUBLE
+        return Summary(state, text("{} {}", self._name, result), text("{}{}", detail, notes), facts=tuple(facts))
 
 
-def _hit(log: Sequence[str], row: StepRow) -> int:
-    cause = cause_of(row).removesuffix(" ...")
-    return next((at for at in reversed(range(len(log))) if cause in log[at]), len(log))
-
-
-_LEADS: Mapping[Work, Callable[[_Teller], Lead]] = {
-    Work.RUNS: _Teller.runs,
-    Work.PAUSES: _Teller.pauses,
-    Work.ENDS: _Teller.ends,
-    Work.WINDOW: _Teller.window,
-    Work.LIMITS: _Teller.limits,
-    Work.QUEUE: _Teller.queue,
-    Work.UNREACHED: _Teller.unreached,
-    Work.APPROVAL: _Teller.approval,
-    Work.BY_HAND: _Teller.by_hand,
-    Work.PAUSED: _Teller.paused,
-    Work.FAILED: _Teller.failed,
-    Work.STOPPED: _Teller.stopped,
-    Work.DONE: _Teller.done,
+_SUMMARIES: Mapping[Phase, Callable[[_Teller], Summary]] = {
+    Phase.PREPARES: _Teller.prepares,
+    Phase.RUNS: _Teller.runs,
+    Phase.PAUSES: _Teller.pauses,
+    Phase.ENDS: _Teller.ends,
+    Phase.WINDOW: _Teller.window,
+    Phase.LIMITS: _Teller.limits,
+    Phase.QUEUE: _Teller.queue,
+    Phase.UNREACHED: _Teller.unreached,
+    Phase.APPROVAL: _Teller.approval,
+    Phase.BY_HAND: _Teller.by_hand,
+    Phase.PAUSED: _Teller.paused,
+    Phase.FAILED: _Teller.failed,
+    Phase.STOPPED: _Teller.stopped,
+    Phase.DONE: _Teller.done,
 }

@@ -1,64 +1,18 @@
-"""The main card of a page: one sentence, the next step, and a row of facts. Also the facts that all cards share."""
+"""The facts that several summaries share."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
-from markupsafe import Markup
+from datetime import datetime
 
 from shardlift.model import TaskKind, TaskStatus
 from shardlift.model.time_series import Served
-from shardlift.server.web.views.standing import Standing, State, Trouble
-from shardlift.server.web.views.words import ENGINES, count, ms, release, text
+from shardlift.planning.snapshots import LastSnapshots
+from shardlift.summary.data import Fact
+from shardlift.summary.standing import Standing, Trouble
+from shardlift.summary.wording import ENGINES, count, ms, release, text, when
 
 _SLOWER = 1.5  # times as slow as before
 _SLOWER_MS = 20  # and by so much at least
-
-
-@dataclass(frozen=True, slots=True)
-class Button:
-    """`post`: it changes something. `main`: it is a person's next step; a card has at most one.
-
-    `looks`: it only leads to something to look at, so guests have it too.
-    """
-
-    label: str
-    url: str
-    post: bool = False
-    main: bool = False
-    looks: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class Fact:
-    label: str
-    answer: str
-    why: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class Todo:
-    """A step that a person must take. `code`: text to copy for it."""
-
-    title: str
-    text: str = ""
-    code: str = ""
-    buttons: tuple[Button, ...] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class Lead:
-    """`log`: lines, each with its class. `commands`: what a person must run on a host. `error`: text to copy."""
-
-    state: State
-    headline: Markup
-    detail: str = ""
-    buttons: tuple[Button, ...] = ()
-    facts: tuple[Fact, ...] = ()
-    todo: tuple[Todo, ...] = ()
-    log: tuple[tuple[str, str], ...] = ()
-    commands: tuple[str, ...] = ()
-    error: str = ""
 
 
 def must_act(standing: Standing, *, may_act: bool, answer: str = "No", why: str = "") -> Fact:
@@ -137,3 +91,15 @@ def releases(standing: Standing) -> str:
     if len(counts) == 1:
         return f"{count(counts[0][0], 'node runs', 'nodes run')} {counts[0][1]}"
     return ", and ".join(f"{count(number, 'node runs', 'nodes run')} {one}" for number, one in counts)
+
+
+def last_snapshot(saved: LastSnapshots | None, now: datetime, label: str = "Last snapshot") -> Fact:
+    if saved is None or saved.missing is None:
+        return Fact(label, "Unknown")
+    indices = count(saved.indices, "index", "indices")
+    if not saved.indices:
+        return Fact(label, "Not needed", "There is no index")
+    if saved.missing:
+        none = len(saved.missing) == saved.indices
+        return Fact(label, "None" if none else "Incomplete", f"{len(saved.missing)} of {indices} are in no snapshot")
+    return Fact(label, when(saved.oldest_at, now) if saved.oldest_at else "Complete", f"It has {indices}: all")

@@ -1,0 +1,45 @@
+"""The buttons of the main card."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from urllib.parse import urlencode
+
+from shardlift.summary.data import Action, ActionKind
+
+# The address of each action, and whether it is a POST.
+_PLACES: Mapping[ActionKind, tuple[str, bool]] = {
+    ActionKind.PAUSE: ("/tasks/{task}/do/pause", True),
+    ActionKind.RESUME: ("/tasks/{task}/do/resume", True),
+    ActionKind.APPROVE: ("/tasks/{task}/do/approve", True),
+    ActionKind.RETRY: ("/tasks/{task}/do/retry", True),
+    ActionKind.CHECK_UPGRADE: ("/clusters/{cluster}/upgrade", False),
+    ActionKind.RESUME_PATH: ("/clusters/{cluster}/path/resume", True),
+    ActionKind.REBUILD_FOR_PATH: ("/clusters/{cluster}/path/rebuild", True),
+    ActionKind.REBUILD_INDICES: ("/clusters/{cluster}/rebuild", False),
+    ActionKind.START_NODES: ("/clusters/{cluster}/start", True),
+    ActionKind.TAKE_SNAPSHOT: ("/clusters/{cluster}/snapshots", False),
+    ActionKind.ENABLE_ALLOCATION: ("/clusters/{cluster}/allocation", True),
+    ActionKind.ADOPT_AGAIN: ("/add", False),
+    ActionKind.DELETE: ("/clusters/{cluster}/remove", False),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Button:
+    """`post`: it changes something. `main`: it is a person's next step; a card has at most one."""
+
+    label: str
+    url: str
+    post: bool = False
+    main: bool = False
+
+
+def button_of(action: Action) -> Button:
+    place, post = _PLACES[action.kind]
+    about = {"image": action.image, "node": action.node}
+    about |= {"name": action.cluster_name} if action.kind is ActionKind.ADOPT_AGAIN else {}
+    query = urlencode({name: value for name, value in about.items() if value})
+    url = place.format(cluster=action.cluster_id, task=action.task_id)
+    return Button(action.label, f"{url}?{query}" if query else url, post, action.main)

@@ -1,0 +1,50 @@
+"""Plain text as HTML."""
+
+# ruff: noqa: S704  # each template is ours, and escapes what goes into it
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime
+
+from markupsafe import Markup, escape
+
+from shardlift.summary.wording import Message, NodeName, Part, Quantity, Text, Time
+from shardlift.text.printed import printable
+
+_CODE = re.compile(r"`([^`]+)`")
+# Only the vendors' pages: whoever names a node must not be able to place a link.
+_LINK = re.compile(
+    r"https://(?:(?:www\.|docs\.)?(?:elastic\.co|opensearch\.org)|github\.com/(?:elastic|opensearch-project))"
+    r"(?:/(?!\.)[\w.#%=?+~-]*[\w#%=?+~-])+/?"
+)
+
+
+def drawn(value: object) -> object:
+    """Return what a browser only draws, whoever has chosen it. A name could turn the text behind it around."""
+    if isinstance(value, Text):
+        return Markup().join(map(_part, value.parts))
+    return value if isinstance(value, Markup) else printable(value)
+
+
+def _part(part: Part) -> str:
+    match part:
+        case NodeName(name, short):
+            return Markup('<span class="nb" title="{}">{}</span>').format(printable(name), printable(short))
+        case Message(_, short):
+            return rich(short)
+        case Quantity(words):
+            return Markup(re.sub(r"(\d) ", r"\1&nbsp;", str(escape(words))))
+        case Time(at, form, utc):  # our script turns it into the reader's zone
+            return Markup('<time datetime="{0}" data-at="{0}" data-form="{1}">{2}</time>').format(iso(at), form, utc)
+    return printable(part)
+
+
+def rich(message: object) -> Markup:
+    """Return a message of Shardlift with its commands as code, and its links as links."""
+    linked = _LINK.sub(r'<a href="\g<0>" rel="noreferrer">\g<0></a>', str(escape(printable(message))))
+    return Markup(_CODE.sub(r"<code>\1</code>", linked))
+
+
+def iso(at: datetime) -> str:
+    return at.astimezone(UTC).isoformat(timespec="seconds").replace("+00:00", "Z")

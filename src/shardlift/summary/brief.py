@@ -1,0 +1,74 @@
+"""A cluster in one line of a list: the column "Now"."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+from shardlift.model import Health, WaitKind
+from shardlift.summary.of_cluster import too_old
+from shardlift.summary.of_task import cause_of, ends_in_s
+from shardlift.summary.phase import Phase
+from shardlift.summary.standing import Standing, Trouble
+from shardlift.summary.wording import NOUNS, about, at_time, count, text, when
+
+
+def brief(one: Standing, *, may_act: bool) -> tuple[str, str]:
+    """Return the line in two parts. The first says what needs a person, and is empty if nothing does."""
+    return _trouble(one) if one.trouble is not None and one.phase is not Phase.FAILED else _work(one, may_act)
+
+
+def _trouble(one: Standing) -> tuple[str, str]:
+    if one.trouble is Trouble.SILENT:
+        return "Does not answer", text("since {}", when(one.seen.since or one.seen.at, one.now))
+    if one.trouble is Trouble.RED:
+        return (
+            "Red:",
+            f"{count(sum(one.seen.lost.values()), 'shard has', 'shards have')} no copy, so searches there fail",
+        )
+    return text("{} {} down", one.names.some(one.down), "is" if len(one.down) == 1 else "are"), ""
+
+
+def _work(one: Standing, may_act: bool) -> tuple[str, str]:
+    task, path, your = one.task, one.path, "your" if may_act else "an"
+    if one.is_idle:
+        return "", _idle(one)
+    if path is not None and one.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
+        step = f"step {path.begun} of {len(path.hops)} is done" if path.begun else "it has not begun"
+        if one.phase is Phase.PATH_BLOCKED:
+            why = "indices are too old" if too_old(one) else "something must be fixed"
+            return f"Waits for {'you' if may_act else 'an operator'}:", f"{step}, and {why}"
+        queued = path.waits is not None and path.waits.kind is WaitKind.QUEUE and path.waits.evidence.get("before")
+        return "", f"Begins after {queued}" if queued else f"Goes on by itself; {step}"
+    if task is None or one.phase is Phase.INCOMPLETE:
+        return "Is not complete:", "its creation or deletion runs, or has broken off"
+    node, left_s = one.names.one(task.shown_node or ""), ends_in_s(one)
+    runs = f"The {NOUNS[task.kind]} runs"
+    if left_s is not None:
+        runs = text("Done in {} ({})", about(left_s), when(one.now + timedelta(seconds=left_s), one.now))
+    opens = at_time(task.hold_until, one.now) if task.hold_until else ""
+    cause = one.names.message(cause_of(one.failure)) if one.failure else ""
+    return {
+        Phase.FAILED: (text("Failed at {}:", node), cause),
+        Phase.APPROVAL: (f"Waits for {your} approval", "of the first node"),
+        Phase.BY_HAND: ("Waits for work", text("on {}", node)),
+        Phase.PAUSED: ("Paused", "until someone resumes it"),
+        Phase.PREPARES: ("", "Prepares its hosts"),
+        Phase.PAUSES: ("", text("Pauses after {}", node)),
+        Phase.ENDS: ("", "Ends at the next safe point"),
+        Phase.WINDOW: ("", text("Continues by itself {}", opens)),
+        Phase.LIMITS: ("", "Continues by itself when it is calm again"),
+        Phase.QUEUE: ("", "Continues by itself when it is its turn"),
+        Phase.UNREACHED: ("", "Waits until Shardlift reaches it or its host again"),
+    }.get(one.phase, ("", runs))
+
+
+def _idle(one: Standing) -> str:
+    health = one.seen.health
+    if health is None:
+        return "Has not answered yet"
+    if one.is_mixed:
+        return "Runs two versions"
+    if health.status is not Health.GREEN:
+        missing = count(health.unassigned + health.initializing, "copy is", "copies are")
+        return f"{health.status.capitalize()}: {missing} missing"
+    return "Up to date" if one.newer is None else f"{one.newer.version} is available"

@@ -1,0 +1,209 @@
+"""Summaries in which the cluster itself is the news: it is well, in trouble, or between the tasks of a path."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from shardlift.hosts.kinds import kind_of
+from shardlift.model import Cluster, ClusterStatus, Health, Image, TaskKind, WaitKind
+from shardlift.service.clusters.repairs import left_half_done
+from shardlift.summary.data import Action, ActionKind, Fact, State, Step, Summary
+from shardlift.summary.facts import must_act, releases, users
+from shardlift.summary.phase import Phase
+from shardlift.summary.standing import Standing, Trouble
+from shardlift.summary.wording import NOUNS, at_time, count, cut, message, ms, release, sentence, text, when
+from shardlift.text.printed import command
+
+_TODO_MAX = 3
+_LOOK = "sudo journalctl --unit '*search*' --unit wazuh-indexer --unit graylog-datanode --since '1 hour ago'"
+
+
+def idle_summary(standing: Standing, *more: Fact) -> Summary:
+    """Return the summary of a cluster on which nothing works, and which is not in trouble."""
+    cluster, health, newer = standing.cluster, standing.seen.health, standing.newer
+    if standing.phase is Phase.INCOMPLETE:
+        return _incomplete(standing)
+    if health is None:
+        return Summary(State.UNKNOWN, text("{} has not answered yet", cluster.name), "Shardlift is asking it.")
+    how = "is well" if health.status is Health.GREEN else f"is {health.status}"
+    missing = f"{count(health.unassigned, 'copy is', 'copies are')} missing" if health.unassigned else ""
+    load, mixed = standing.seen.load, standing.is_mixed
+    speed = Fact("Speed", "No searches", "in the last seconds") if load else Fact("Speed", "Not measured yet")
+    if load is not None and load.search_ms is not None:
+        writes = "" if load.write_ms is None else text("{} a write", ms(load.write_ms))
+        speed = Fact("Speed", text("{} a search", ms(load.search_ms)), writes)
+    runs = ("Two versions", releases(standing)) if mixed else (release(cluster.engine, cluster.version),)
+    copies = missing or count(health.active_shards, "shard copy", "shard copies")
+    facts = (
+        Fact("Health", health.status.capitalize(), copies),
+        Fact("Runs", *runs),
+        speed,
+        *more,
+    )
+    if mixed and (rest := _upgrade_again(standing, "Upgrade the others")):
+        detail = "Both versions work side by side, but shards cannot move from a new node to an old one."
+        return Summary(standing.state, text("{} {}: {}", cluster.name, how, releases(standing)), detail, (rest,), facts)
+    if newer is None:
+        return Summary(standing.state, text("{} {}, and up to date", cluster.name, how), "", (), facts)
+    said = text("{} {}, and {} is available", cluster.name, how, release(newer.engine, newer.version))
+    plan = check_upgrade(cluster, "See the plan", newer.reference)
+    return Summary(
+        standing.state, said, "The plan says whether it can go there now. It changes nothing.", (plan,), facts
+    )
+
+
+def _incomplete(standing: Standing) -> Summary:
+    cluster = standing.cluster
+    creating = cluster.status is ClusterStatus.CREATING
+    said = text("{} {}", cluster.name, "is not complete yet" if creating else "is not deleted yet")
+    delete = command("shardlift cluster delete {}", cluster.name)
+    detail = (
+        f"If its `cluster create` no longer runs, repeat that command to continue, or remove it with `{delete}`."
+        if creating
+        else f"If its `cluster delete` no longer runs, `{delete}` completes the deletion."
+    )
+    action = Action(ActionKind.DELETE, "Delete it", delete, cluster_id=cluster.id)
+    return Summary(State.NEEDS_OPERATOR, said, message(detail), (action,))
+
+
+def trouble_summary(standing: Standing, *, may_act: bool) -> Summary:
+    """Return the summary of a cluster that is silent or red, or that misses nodes."""
+    cluster, seen, names = standing.cluster, standing.seen, standing.names
+    down = text("{} {} down", names.some(standing.down), "is" if len(standing.down) == 1 else "are")
+    if standing.trouble is Trouble.SILENT:
+        said = text("{} has not answered since {}", cluster.name, when(seen.since or seen.at, standing.now))
+        detail: str = names.message(sentence(cut(seen.problem)))
+    elif standing.trouble is Trouble.RED:
+        said = text("{} is red: {} no copy", cluster.name, count(sum(seen.lost.values()), "shard has", "shards have"))
+        detail = text(
+            "Searches in these indices fail, and all others work.{}", text(" {}.", down) if standing.down else ""
+        )
+    else:
+        said = text("{}: {}", cluster.name, down)
+        detail = f"The other {count(len(seen.nodes), 'node answers', 'nodes answer')} all searches."
+    if standing.task is not None and cluster.busy_with is not None:
+        detail = text("{} The {} stops no further node until then.", detail, NOUNS[standing.task.kind])
+    facts = (
+        must_act(standing, may_act=may_act),
+        users(standing),
+        Fact("Version", release(cluster.engine, cluster.version), releases(standing) if standing.is_mixed else ""),
+    )
+    return Summary(State.TROUBLE, said, detail, facts=facts, steps=tuple(_repairs(standing)))
+
+
+def _repairs(standing: Standing) -> Iterator[Step]:
+    cluster, names, task = standing.cluster, standing.names, standing.task
+    half = [name for name in standing.down if name in left_half_done(task)]
+    if (
+        half
+        and task is not None
+        and task.kind is TaskKind.UPGRADING
+        and (again := _upgrade_again(standing, "Repair it"))
+    ):
+        why = "It may have half of the new release. A new upgrade repairs it first, and you see the plan before."
+        yield Step(text("The upgrade has ended at {}", names.some(half)), why, actions=(again,))
+        return
+    nodes = standing.down or (tuple(node.name for node in cluster.nodes) if standing.trouble is Trouble.SILENT else ())
+    if not nodes:
+        yield Step("Ask the cluster why it has no place for these shards", command="GET _cluster/allocation/explain")
+        return
+    if kind_of(cluster.driver).created:
+        yield Step("See whether the engines run", command=command("shardlift cluster show {}", cluster.name))
+    else:
+        where = names.some(nodes) if standing.down else "a host"
+        look = command("sudo journalctl --unit {} --since '1 hour ago'", standing.unit) if standing.unit else _LOOK
+        yield Step(text("See on {} why the engine has ended", where), command=look)
+    if kind_of(cluster.driver).by_hand or cluster.busy_with is not None or half:
+        start = command("sudo systemctl start {}", standing.unit) if standing.unit else ""
+        yield Step("Remove the cause, then start the engine there", command=start)
+    else:
+        single = [(text("Start {}", names.message(name)), name) for name in nodes]
+        offers = single if standing.down and len(nodes) <= _TODO_MAX else [(text("Start the nodes"), "")]
+        actions = tuple(
+            Action(ActionKind.START_NODES, label, main=not at, cluster_id=cluster.id, node=node)
+            for at, (label, node) in enumerate(offers)
+        )
+        yield Step("Remove the cause, then start the engine", actions=actions)
+    if standing.down and not kind_of(cluster.driver).created and cluster.busy_with is None:
+        how = command("shardlift cluster adopt {} URL", cluster.name)
+        adopt = Action(ActionKind.ADOPT_AGAIN, "Add it again", how, cluster_id=cluster.id, cluster_name=cluster.name)
+        yield Step("Has it left for good?", "Then add the cluster again, with the same name.", actions=(adopt,))
+
+
+def _upgrade_again(standing: Standing, label: str) -> Action | None:
+    task = standing.task
+    if task is not None and standing.phase is Phase.STOPPED:
+        return check_upgrade(standing.cluster, label, task.image_id)
+    return None if standing.newer is None else check_upgrade(standing.cluster, label, standing.newer.id)
+
+
+def check_upgrade(cluster: Cluster, label: str, image: str) -> Action:
+    """Return the action that shows the plan of an upgrade to this image."""
+    how = command("shardlift check {} --to {}", cluster.name, image)
+    return Action(ActionKind.CHECK_UPGRADE, label, how, main=True, cluster_id=cluster.id, image=image)
+
+
+def too_old(standing: Standing) -> bool:
+    """Return whether only old indices hold up the next hop of the path."""
+    waits = standing.path.waits if standing.path else None
+    return waits is not None and standing.phase is Phase.PATH_BLOCKED and waits.rules == ("index_compatible",)
+
+
+def path_summary(
+    standing: Standing, goal: Image | None, *, may_act: bool, may_rebuild: bool, old_indices: int | None = None
+) -> Summary:
+    """Return the summary of an upgrade path without a running task. `goal`: the release of its next hop."""
+    cluster, path = standing.cluster, standing.path
+    assert path is not None, "the caller has looked"
+    waits, you = path.waits, "you" if may_act else "an operator"
+    there = "its next release" if goal is None else release(goal.engine, goal.version)
+    so_far = f"Step {path.begun} of {len(path.hops)} is done. " if path.begun else "No node has changed. "
+    version = Fact("Version", f"{cluster.version} to {goal.version if goal else 'the next one'}")
+    if standing.phase is Phase.PATH_WAITS:
+        said, detail = text("{} is about to go to {}", cluster.name, there), f"{so_far}Shardlift checks it first."
+        if waits is not None and waits.kind is WaitKind.QUEUE:
+            said = text("{} goes to {} after {}", cluster.name, there, waits.evidence.get("before", "another one"))
+            detail = "It begins by itself once that upgrade has succeeded. If someone ends that one, this one ends too."
+        elif waits is not None:
+            said = text("{} goes to {} by itself", cluster.name, there)
+            detail = text("{}It waits for {}.", so_far, message(waits.reason))
+        return Summary(
+            State.WAITING, said, detail, facts=(must_act(standing, may_act=may_act), users(standing), version)
+        )
+    facts = (
+        must_act(standing, may_act=may_act, answer="Yes", why="Take as long as you like"),
+        users(standing),
+        version,
+    )
+    resume = command("shardlift route resume {}", cluster.name)
+    retry = Action(ActionKind.RESUME_PATH, "Try again", resume, main=True, cluster_id=cluster.id)
+    summary = Summary(State.NEEDS_OPERATOR, "", actions=(retry,), facts=facts)
+    assert waits is not None, "it is blocked"
+    findings = waits.evidence.get("findings")
+    found = findings if isinstance(findings, list) else []
+    if too_old(standing) and not path.reindex:
+        indices = count(old_indices or len(found), "index is", "indices are")
+        who, can = (
+            ("you", "Shardlift can") if may_rebuild else ("an administrator", "An administrator can let Shardlift")
+        )
+        ask = must_act(standing, may_act=may_act, answer="Yes", why="Ask an administrator")
+        how = command(
+            "shardlift reindex {} --for {}", cluster.name, goal.reference if goal else path.hops[path.begun].image_id
+        )
+        rebuild = Action(ActionKind.REBUILD_FOR_PATH, "Rebuild them and go on", how, main=True, cluster_id=cluster.id)
+        return replace(
+            summary,
+            sentence=text("{} waits for {}: {} too old for {}", cluster.name, who, indices, there),
+            detail=f"{so_far}{can} rebuild these indices now. The upgrade then goes on by itself.",
+            actions=(rebuild,) if may_rebuild else (),
+            facts=facts if may_rebuild else (ask, *facts[1:]),
+        )
+    again = text(" Shardlift tries again {}.", at_time(path.look_at, standing.now)) if path.look_at else ""
+    todo = tuple(Step(message(f"{one['subject']}: {one['reason']}"), message(sentence(one["remedy"]))) for one in found)
+    return replace(
+        summary,
+        sentence=text("{} waits for {}: it cannot go to {} yet", cluster.name, you, there),
+        detail=text("{}{}{}", so_far, "" if found else message(sentence(waits.reason)), again),
+        steps=todo[:_TODO_MAX],
+    )

@@ -1,0 +1,101 @@
+"""Where a task is, and which nodes it has taken out of the cluster. The task alone says that."""
+
+from __future__ import annotations
+
+from enum import StrEnum, auto
+
+from shardlift.model import StepStatus, SubStep, Task, TaskStatus, WaitKind
+from shardlift.model.sub_step import STOPPING
+
+
+class Absence(StrEnum):
+    """Why a node of a task is not in the cluster, or may not be.
+
+    DUE: its turn to stop has come, and it may still run. JOINING: it runs again. REPAIR: it was down before the task.
+    """
+
+    REPAIR = auto()
+    DUE = auto()
+    STOPPED = auto()
+    JOINING = auto()
+
+
+class Phase(StrEnum):
+    """Where the work of Shardlift on the cluster is.
+
+    STOPPED: a task has ended early, and nobody can retry it. PATH_WAITS, PATH_BLOCKED: before or between the tasks of
+    an upgrade path. UNREACHED: a task cannot reach the cluster or a host. PREPARES: hosts get ready for the first node.
+    """
+
+    NONE = auto()
+    INCOMPLETE = auto()
+    PREPARES = auto()
+    RUNS = auto()
+    PAUSES = auto()
+    ENDS = auto()
+    WINDOW = auto()
+    LIMITS = auto()
+    QUEUE = auto()
+    UNREACHED = auto()
+    APPROVAL = auto()
+    BY_HAND = auto()
+    PAUSED = auto()
+    FAILED = auto()
+    STOPPED = auto()
+    DONE = auto()
+    PATH_WAITS = auto()
+    PATH_BLOCKED = auto()
+
+
+_WAITS = {
+    WaitKind.APPROVAL: Phase.APPROVAL,
+    WaitKind.HOST: Phase.BY_HAND,
+    WaitKind.PAUSE: Phase.PAUSED,
+    WaitKind.GATES: Phase.LIMITS,
+    WaitKind.WINDOW: Phase.WINDOW,
+    WaitKind.QUEUE: Phase.QUEUE,
+    WaitKind.PREPARE: Phase.PREPARES,
+}
+
+
+def phase_of(task: Task) -> Phase:
+    if task.status is TaskStatus.RUNNING:
+        return _running(task)
+    if task.status is TaskStatus.SUCCESS:
+        return Phase.DONE
+    return Phase.FAILED if task.status is TaskStatus.FAILED and not task.aborting else Phase.STOPPED
+
+
+def _running(task: Task) -> Phase:
+    if task.aborting:
+        return Phase.ENDS
+    if task.paused and task.at_rest:
+        return Phase.PAUSED
+    if task.waits is not None and task.waits.kind in _WAITS:
+        return _WAITS[task.waits.kind]
+    if task.between_nodes is not None:
+        return Phase.UNREACHED
+    return Phase.PAUSES if task.paused else Phase.RUNS
+
+
+def away_nodes(task: Task) -> dict[str, Absence]:
+    """Return the nodes that the task has not brought back into the cluster yet, also after it has failed."""
+    if task.status is TaskStatus.SUCCESS:
+        return {}
+    repaired = {node.name for node in task.plan.nodes if node.repair}
+    names = (repaired | {*task.current}) - {*task.completed}
+    found = ((name, _absence(task, name, repair=name in repaired)) for name in task.total if name in names)
+    return {name: absence for name, absence in found if absence is not None}
+
+
+def _absence(task: Task, node: str, *, repair: bool) -> Absence | None:
+    rows = {row.order: row for row in task.steps_of(node)}
+    done = {order for order, row in rows.items() if row.status is StepStatus.SUCCESS}
+    if SubStep.CLUSTER_REJOIN in done:
+        return None
+    if SubStep.NODE_START in done:
+        return Absence.JOINING
+    stop = rows.get(SubStep.NODE_SHUTDOWN)
+    if stop is None or stop.begin is None:
+        return Absence.REPAIR if repair else None
+    return Absence.STOPPED if stop.order in done or STOPPING in stop.progress else Absence.DUE

@@ -1,0 +1,97 @@
+"""Chooses the summary of a cluster or a task, and reads what it needs besides the standing."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from shardlift.access.audit import ACCEPTED
+from shardlift.model import Cluster, ReindexPlan, Task
+from shardlift.model.requests import Move
+from shardlift.service.service import Service
+from shardlift.store.audit import AuditRow
+from shardlift.summary.data import AuditRecord, Fact, Summary
+from shardlift.summary.of_check import costs, move_verdict, upgrade_verdict
+from shardlift.summary.of_cluster import idle_summary, path_summary, too_old, trouble_summary
+from shardlift.summary.of_task import task_summary
+from shardlift.summary.phase import Phase
+from shardlift.summary.standing import Standing
+from shardlift.summary.standings import image_of, usual_restart_s
+from shardlift.watching.monitor import OLD_S, Reading
+from shardlift.work.checking.reports import CheckReport
+
+_RECORDS_MAX = 200
+
+
+async def of_cluster(service: Service, standing: Standing, *more: Fact, may_act: bool, may_rebuild: bool) -> Summary:
+    """Return the summary of the work on a cluster, or else of the cluster. `more`: facts for one that is well."""
+    if not standing.is_idle:
+        return await of_work(service, standing, may_act=may_act, may_rebuild=may_rebuild)
+    return idle_summary(standing, *more) if standing.trouble is None else trouble_summary(standing, may_act=may_act)
+
+
+async def of_work(
+    service: Service,
+    standing: Standing,
+    *,
+    may_act: bool,
+    may_rebuild: bool = False,
+    records: Sequence[AuditRecord] | None = None,
+) -> Summary:
+    """Return the summary of a task or a path. The cluster's trouble comes first, unless the task explains it."""
+    phase, task, path = standing.phase, standing.task, standing.path
+    if phase is Phase.INCOMPLETE:
+        return idle_summary(standing)
+    told = phase in {Phase.FAILED, Phase.DONE, Phase.BY_HAND} or standing.superseded
+    if standing.trouble is not None and not told:
+        return trouble_summary(standing, may_act=may_act)
+    if path is not None and phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
+        goal = image_of(service, standing.cluster, path.hops[path.begun].image_id)
+        old = await old_indices(service, standing)
+        indices = len(old.rebuilds) + len(old.findings) if old else None
+        return path_summary(standing, goal, may_act=may_act, may_rebuild=may_rebuild, old_indices=indices)
+    assert task is not None, "all other phases have one"
+    return task_summary(standing, await records_of(service, task) if records is None else records, may_act=may_act)
+
+
+async def of_task_alone(service: Service, cluster: Cluster, task: Task) -> Summary:
+    """Return the summary of a task without asking its cluster."""
+    now = service.clock.now()
+    standing = Standing(cluster, Reading(now), now, task, image_of(service, cluster, task.image_id))
+    return await of_work(service, standing, may_act=True)
+
+
+async def of_upgrade_check(
+    service: Service, cluster: Cluster, hops: Sequence[CheckReport], *, snapshot: bool = False
+) -> Summary:
+    """Return the verdict on an upgrade, from the check of each hop. `snapshot`: Shardlift takes one first."""
+    facts = costs(cluster, service.clock.now(), hops, await usual_restart_s(service, cluster), snapshot=snapshot)
+    return upgrade_verdict(cluster, service.backend.target(cluster, hops[-1].image_id), hops, facts)
+
+
+async def of_move_check(service: Service, cluster: Cluster, request: Move, report: CheckReport) -> Summary:
+    """Return the verdict on a restart, a replacement or a change of zones."""
+    facts = costs(cluster, service.clock.now(), [report], await usual_restart_s(service, cluster))
+    return move_verdict(cluster, request, report, facts)
+
+
+async def records_of(service: Service, task: Task) -> list[AuditRecord]:
+    """Return what people have done to the task, the newest first."""
+    rows = (await service.audit.list(task.project_id, limit=_RECORDS_MAX, task_id=task.id)).items
+    return [AuditRecord(row.at, actor(row), row.action, row.outcome == ACCEPTED) for row in rows]
+
+
+def actor(row: AuditRow) -> str:
+    return row.actor.removeprefix("user:").removeprefix("person:")
+
+
+async def old_indices(service: Service, standing: Standing) -> ReindexPlan | None:
+    """Return the indices that hold up the next hop of the path."""
+    path, cluster = standing.path, standing.cluster
+    if path is None or not too_old(standing):
+        return None
+    image_id = path.hops[path.begun].image_id
+
+    async def ask(_last: ReindexPlan | None) -> ReindexPlan:
+        return await service.rebuilder.plan(cluster, service.backend.target(cluster, image_id))
+
+    return await service.monitor.kept(("old indices", cluster.id, image_id), ask, OLD_S / 2)
