@@ -14,7 +14,7 @@ import pytest
 
 from shardlift.config.settings import Settings
 from shardlift.errors import BusyError, DriverError, UsageError
-from shardlift.hosts.protocol import Owner
+from shardlift.hosts.protocol import Provisioner
 from shardlift.model import Cluster, ClusterStatus, InstanceType, Simulation
 from shardlift.model.requests import CreateCluster, NodeGroup, UpgradeRequest
 from shardlift.server.backends import open_backend
@@ -48,7 +48,7 @@ def request(project_id: str, **changes: Any) -> CreateCluster:
     return CreateCluster(project_id, "books", **asked | changes)
 
 
-@Owner.register
+@Provisioner.register
 class Deadly:
     """A backend or driver that forwards every call until the fatal one, and then dies by SIGKILL."""
 

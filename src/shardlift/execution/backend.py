@@ -10,7 +10,7 @@ from typing import Protocol
 
 from shardlift.config.settings import Settings
 from shardlift.engine.protocol import Engine
-from shardlift.hosts.protocol import Hosts, Owner
+from shardlift.hosts.protocol import Hosts, Provisioner
 from shardlift.load_balancers.opening import open_load_balancer
 from shardlift.load_balancers.protocol import LoadBalancer
 from shardlift.model import Cluster, Image, NewHost, Simulation, TrafficHook
@@ -36,7 +36,7 @@ class Backend(ABC):
         """Return a client for the REST API of the cluster. The caller closes it."""
 
     @abstractmethod
-    def driver(self, name: str) -> Owner:
+    def driver(self, name: str) -> Provisioner:
         """Return the driver with this name. Raises UsageError if there is none."""
 
     def hosts(self, cluster: Cluster) -> Hosts:

@@ -10,7 +10,7 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import ShardliftError
 from shardlift.execution.load_balancer import ClusterLoadBalancer
 from shardlift.execution.undo_log import UndoLog
-from shardlift.hosts.protocol import Driver, Hosts, Machines, Owner, able
+from shardlift.hosts.protocol import Driver, Hosts, Machines, Provisioner, able
 from shardlift.model import (
     Cluster,
     Finding,
@@ -167,8 +167,8 @@ class StepContext:
         return able(self.hosts, Machines, "reboot or move nodes")
 
     @property
-    def owner(self) -> Owner:
-        return able(self.hosts, Owner, "add nodes")
+    def provisioner(self) -> Provisioner:
+        return able(self.hosts, Provisioner, "add nodes")
 
     @property
     def zone(self) -> str:

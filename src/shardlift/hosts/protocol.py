@@ -172,7 +172,7 @@ class Driver(Hosts):
     """Hosts on which Shardlift itself works: over SSH, on this machine, or in the simulator.
 
     Each method is idempotent: it first checks whether its work is done. `key` is a task id, and connects repeated calls
-    of one task. A driver that can do more also inherits `Machines`, `Owner` or `Revertible`.
+    of one task. A driver that can do more also inherits `Machines`, `Provisioner` or `Revertible`.
     """
 
     @abstractmethod
@@ -283,7 +283,7 @@ class Machines(Driver):
         """Reboot the host of the stopped node, once per key, and wait until it is back. The node stays down."""
 
 
-class Owner(Driver):
+class Provisioner(Driver):
     """Nodes that Shardlift has created. So it adds others, and gives them other disks."""
 
     @abstractmethod

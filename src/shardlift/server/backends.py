@@ -10,7 +10,7 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import DriverError
 from shardlift.execution.backend import Backend
 from shardlift.hosts.kinds import kind_of
-from shardlift.hosts.protocol import Hosts, Owner
+from shardlift.hosts.protocol import Hosts, Provisioner
 from shardlift.images.catalogue import Catalogue
 from shardlift.model import Cluster, Image, NewHost, Simulation
 from shardlift.service.opening import open_service
@@ -33,7 +33,7 @@ class Backends(Backend):
     def engine(self, cluster: Cluster) -> Engine:
         return self._of_cluster(cluster).engine(cluster)
 
-    def driver(self, name: str) -> Owner:
+    def driver(self, name: str) -> Provisioner:
         return self._of(name).driver(name)
 
     def hosts(self, cluster: Cluster) -> Hosts:

@@ -28,7 +28,7 @@ from shardlift.errors import (
 from shardlift.execution.backend import Backend
 from shardlift.hosts.activity import Activities
 from shardlift.hosts.kinds import kind_of
-from shardlift.hosts.protocol import Hosts, Owner
+from shardlift.hosts.protocol import Hosts, Provisioner
 from shardlift.model import (
     Access,
     Cluster,
@@ -538,7 +538,7 @@ def _require_ssh(cluster: Cluster, hosts: Hosts) -> None:
             field="cluster",
             value=cluster.name,
             remedy=f"run `{command('shardlift cluster adopt {} URL --ssh USER@', cluster.name)}`"
-            if not isinstance(hosts, Owner)
+            if not isinstance(hosts, Provisioner)
             else f"`{command('shardlift cluster show {}', cluster.name)}` shows the nodes that Shardlift itself has "
             "created",
         )

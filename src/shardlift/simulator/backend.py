@@ -6,7 +6,7 @@ from shardlift.config.settings import Settings
 from shardlift.engine.protocol import Engine
 from shardlift.errors import NotFoundError
 from shardlift.execution.backend import Backend
-from shardlift.hosts.protocol import Owner
+from shardlift.hosts.protocol import Provisioner
 from shardlift.load_balancers.protocol import LoadBalancer
 from shardlift.model import Cluster, Image, TrafficHook
 from shardlift.simulator.driver import SimDriver
@@ -29,7 +29,7 @@ class SimBackend(Backend):
         adopted = {node.name: node.address for node in cluster.nodes if node.rest_url is not None}
         return SimEngine(self.world, self._interceptor, addresses=adopted)
 
-    def driver(self, name: str) -> Owner:
+    def driver(self, name: str) -> Provisioner:
         del name
         return self._driver
 

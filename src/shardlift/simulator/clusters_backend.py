@@ -5,7 +5,7 @@ from __future__ import annotations
 from shardlift.engine.protocol import Engine
 from shardlift.errors import DriverError
 from shardlift.execution.backend import Backend, Images
-from shardlift.hosts.protocol import Owner, ProcessSeen
+from shardlift.hosts.protocol import ProcessSeen, Provisioner
 from shardlift.model import Cluster, Image, Node, Simulation
 from shardlift.simulator import faults
 from shardlift.simulator.clusters import SimulatedCluster, SimulatedClusters
@@ -30,7 +30,7 @@ class ClustersBackend(Backend):
     def engine(self, cluster: Cluster) -> Engine:
         return _Client(self.simulated.get(cluster.id))
 
-    def driver(self, name: str) -> Owner:
+    def driver(self, name: str) -> Provisioner:
         del name
         return self._driver
 

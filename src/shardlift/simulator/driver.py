@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager
 
 from shardlift.errors import DriverError
-from shardlift.hosts.protocol import Backup, Machines, Owner, ProcessSeen, Restored, Stopped
+from shardlift.hosts.protocol import Backup, Machines, ProcessSeen, Provisioner, Restored, Stopped
 from shardlift.model import Image, NewHost, Node, PluginSeen
 from shardlift.simulator.build import extra_node
 from shardlift.simulator.interceptors import Interceptor, NoInterceptor
@@ -20,7 +20,7 @@ _STOP_S = 0.3
 _SCRIPT_S, _REBOOT_S = 5.0, 40.0
 
 
-class SimDriver(Machines, Owner):
+class SimDriver(Machines, Provisioner):
     """The driver of one world."""
 
     def __init__(self, world: World, interceptor: Interceptor | None = None) -> None:

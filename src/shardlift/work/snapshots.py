@@ -21,7 +21,7 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, NotFoundError, RefusedError, ShardliftError, UsageError
 from shardlift.execution.backend import Backend
 from shardlift.hosts.kinds import kind_of
-from shardlift.hosts.protocol import Owner, able
+from shardlift.hosts.protocol import Provisioner, able
 from shardlift.model import FREQUENCIES, Cluster, Snapshot, SnapshotSeen, SnapshotSettings, SnapshotState, parse_period
 from shardlift.model.backups import REPOSITORY, Mount, own_repository
 from shardlift.model.values import listed
@@ -235,8 +235,8 @@ class Snapshots:
             )
 
     async def _add_repository(self, cluster: Cluster, engine: Engine) -> None:
-        owner = able(self._backend.hosts(cluster), Owner, "create a folder for snapshots")
-        folder = await owner.snapshot_folder(cluster.nodes[0])
+        provisioner = able(self._backend.hosts(cluster), Provisioner, "create a folder for snapshots")
+        folder = await provisioner.snapshot_folder(cluster.nodes[0])
         rates = {
             "max_snapshot_bytes_per_sec": cluster.snapshots.max_snapshot_rate,
             "max_restore_bytes_per_sec": cluster.snapshots.max_restore_rate,

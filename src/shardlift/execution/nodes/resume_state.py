@@ -19,7 +19,7 @@ import structlog
 from shardlift.engine.protocol import Engine
 from shardlift.execution.context import Outcome
 from shardlift.execution.undo_log import UndoLog
-from shardlift.hosts.protocol import Driver, Hosts, Owner
+from shardlift.hosts.protocol import Driver, Hosts, Provisioner
 from shardlift.model import ALLOCATION_ENABLE, Cluster, Image, NodePlan, NodeSeen, StepRow, StepStatus, SubStep
 from shardlift.store.journal import Journal
 
@@ -133,7 +133,7 @@ class ResumeState:
         if upgrades and await hosts.current_image(node) != self.image.id:  # a half installed package has no image
             return False
         # Shardlift writes the whole configuration of its own nodes, and only while they are stopped.
-        if isinstance(hosts, Owner) and (upgrades or plan.fresh_data or plan.to_zone):
+        if isinstance(hosts, Provisioner) and (upgrades or plan.fresh_data or plan.to_zone):
             return self._done(name, SubStep.CONFIGURATION_RESTORATION)
         policy = (await self.journal.control(self.task_id)).policy
         if self._done(name, SubStep.NODE_REPLACEMENT) or not (policy.script or policy.reboot):

@@ -55,7 +55,7 @@ async def join_spare(ctx: StepContext, name: str) -> Node:
         spare = await _new_spare(ctx, name)
     if await ctx.hosts.process(spare) is None:  # never touch the files of a running node
         ctx.check_lease()
-        await ctx.owner.create(spare, ctx.image, seeds=ctx.cluster.nodes, heap_mib=ctx.cluster.heap_mib)
+        await ctx.provisioner.create(spare, ctx.image, seeds=ctx.cluster.nodes, heap_mib=ctx.cluster.heap_mib)
     await _join(ctx, spare)
     return spare
 
@@ -78,7 +78,7 @@ async def take_over(ctx: StepContext) -> None:
         await with_raised_rate(spare_ctx, move_last_copies)
         await _stop(spare_ctx)
     ctx.check_lease()
-    await ctx.owner.hand_over(spare, ctx.node, key=ctx.task_id)
+    await ctx.provisioner.hand_over(spare, ctx.node, key=ctx.task_id)
 
 
 async def remove_unneeded_spare(ctx: StepContext) -> None:
@@ -153,7 +153,7 @@ async def end_spare(ctx: StepContext, spare: Node) -> None:
     if await ctx.hosts.process(spare) is None:
         await _wait_until_gone(ctx, spare)
         if await _is_missed(spare_ctx):
-            await ctx.owner.create(spare, ctx.image, seeds=ctx.cluster.nodes, heap_mib=ctx.cluster.heap_mib)
+            await ctx.provisioner.create(spare, ctx.image, seeds=ctx.cluster.nodes, heap_mib=ctx.cluster.heap_mib)
             await _join(ctx, spare)
     if await ctx.hosts.process(spare) is not None:
         await _join(ctx, spare)
@@ -187,7 +187,7 @@ async def known_spare(ctx: StepContext, name: str) -> Node | None:
 
 async def _new_spare(ctx: StepContext, name: str) -> Node:
     rule_input = await ctx.rule_input(await ctx.engine.observe())
-    ((address, http_port, transport_port),) = await ctx.owner.allocate(1, await ctx.undo_log.addresses())
+    ((address, http_port, transport_port),) = await ctx.provisioner.allocate(1, await ctx.undo_log.addresses())
     if ctx.plan.stands_in:
         kind, roles = InstanceType.MASTER, temporary_master_roles(ctx.node, rule_input.seen.node(ctx.node.name))
     else:
@@ -289,7 +289,7 @@ async def _stop(spare_ctx: StepContext) -> None:
 
 async def _remove(ctx: StepContext, spare: Node) -> None:
     ctx.check_lease()
-    await ctx.owner.delete(spare)
+    await ctx.provisioner.delete(spare)
     await ctx.undo_log.restore(kind=VOTING)
     await ctx.undo_log.restore(key=EXCLUDE_ID)
     await ctx.undo_log.spare_gone(spare.name)

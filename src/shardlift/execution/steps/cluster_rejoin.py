@@ -13,7 +13,7 @@ from shardlift.execution.nodes.joining import JOIN_PAUSE_S, another_joins
 from shardlift.execution.nodes.missing_member import astray
 from shardlift.execution.shards.missing_copies import Unassigned, canary_copies
 from shardlift.execution.undo_log import VOTING
-from shardlift.hosts.protocol import Owner
+from shardlift.hosts.protocol import Provisioner
 from shardlift.model import (
     ALLOCATION_ENABLE,
     EXCLUDE_ID,
@@ -149,7 +149,7 @@ async def _require_as_planned(ctx: StepContext, seen: NodeSeen) -> None:
             else "see which engine its folder links to, then retry",
         )
     # What others install need not be one of our images: then the version is all there is.
-    installed = await ctx.hosts.current_image(ctx.node) if isinstance(ctx.hosts, Owner) else ctx.image.id
+    installed = await ctx.hosts.current_image(ctx.node) if isinstance(ctx.hosts, Provisioner) else ctx.image.id
     if installed != ctx.image.id:  # two images of one version look the same to the engine
         raise StepFailedError(
             f"the node runs the image {installed}, not {ctx.image.display_name} ({ctx.image.id})",

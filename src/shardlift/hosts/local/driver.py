@@ -24,7 +24,7 @@ from shardlift.hosts.local.layout import NodePaths, read_json, write_json
 from shardlift.hosts.local.render import yml_name
 from shardlift.hosts.local.this_machine import FolderAgent, ThisMachine, in_thread
 from shardlift.hosts.local.users import OTHERS, NodeUser, SystemUsers
-from shardlift.hosts.protocol import Backup, Owner, ProcessSeen, Restored
+from shardlift.hosts.protocol import Backup, ProcessSeen, Provisioner, Restored
 from shardlift.images.store import ImageStore, UnpackedImage
 from shardlift.model import EngineKind, Image, NewHost, Node, PluginSeen
 
@@ -35,7 +35,7 @@ _SETTINGS = {yml_name(kind): kind for kind in EngineKind}
 _DELETED_S = 1800
 
 
-class LocalDriver(AgentDriver, Owner):
+class LocalDriver(AgentDriver, Provisioner):
     """Lays out the folder of each node, and gives it an engine and a disk. The host agent does the rest."""
 
     by_hand = False

@@ -14,7 +14,7 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import DriverError, EngineError, NotFoundError, ShardliftError, UsageError
 from shardlift.execution.backend import Backend
 from shardlift.hosts.kinds import kind_of
-from shardlift.hosts.protocol import Owner, able
+from shardlift.hosts.protocol import Provisioner, able
 from shardlift.model import Cluster, ClusterStatus, EngineKind, Health, Image, InstanceType, Node, Simulation
 from shardlift.model.requests import CreateCluster
 from shardlift.service.tasks.moves import ZONE
@@ -155,7 +155,7 @@ class ClusterMaker:
 
     async def _delete(self, cluster: Cluster) -> None:
         await require_idle(self._store.database, cluster)  # before we wait for a lease that the task's runner holds
-        driver = able(self._backend.hosts(cluster), Owner, "delete nodes")
+        driver = able(self._backend.hosts(cluster), Provisioner, "delete nodes")
         async with self._leases.held(cluster.id) as lease:
             await begin_removal(self._store.database, cluster, self._clock.now())
             changes = await Journal(self._store.database, lease).open_changes()
@@ -167,7 +167,7 @@ class ClusterMaker:
             lease.over = True  # it goes with the cluster's row
             await self._store.remove_cluster(cluster.id)
 
-    async def _undo(self, cluster: Cluster, driver: Owner, lease: Lease) -> None:
+    async def _undo(self, cluster: Cluster, driver: Provisioner, lease: Lease) -> None:
         """Remove the new cluster. Its row stays if that fails, so that `cluster delete` can remove the rest."""
         left = False
         for node in cluster.nodes:
@@ -204,7 +204,7 @@ class ClusterMaker:
             )
         return known
 
-    async def _lay_out(self, request: CreateCluster, image: Image, driver: Owner) -> Cluster:
+    async def _lay_out(self, request: CreateCluster, image: Image, driver: Provisioner) -> Cluster:
         planned = _planned(request)
         places = await driver.allocate(len(planned), await self._store.addresses())
         dedicated = any(group.instance_type is InstanceType.MASTER for group in request.groups)
@@ -242,7 +242,7 @@ class ClusterMaker:
             site=self._site,
         )
 
-    async def _boot(self, cluster: Cluster, image: Image, driver: Owner) -> None:
+    async def _boot(self, cluster: Cluster, image: Image, driver: Provisioner) -> None:
         masters = tuple(
             node.name for node in cluster.nodes if not node.roles or {"master", "cluster_manager"} & {*node.roles}
         )
@@ -255,7 +255,7 @@ class ClusterMaker:
                 await asyncio.sleep(0)
             await self._joined(cluster, driver, engine)
 
-    async def _joined(self, cluster: Cluster, driver: Owner, engine: Engine) -> None:
+    async def _joined(self, cluster: Cluster, driver: Provisioner, engine: Engine) -> None:
         expected = {node.name for node in cluster.nodes}
         clock = self._backend.clock(cluster, self._clock)
         bound_s = self._settings.boot_timeout_s

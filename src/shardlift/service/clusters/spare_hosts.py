@@ -9,7 +9,7 @@ from shardlift.access.audit import note
 from shardlift.access.rights import Right, guarded, needs
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.execution.backend import Backend
-from shardlift.hosts.protocol import Owner
+from shardlift.hosts.protocol import Provisioner
 from shardlift.model import Cluster
 from shardlift.service.tasks.moves import ZONE
 from shardlift.store.encryption import Encryption
@@ -38,7 +38,7 @@ class SpareHosts:
         """Register a host, or change its zone. Raises DriverError if no node could move there."""
         note("host.add", project_id=cluster.project_id, cluster_id=cluster.id, subject=host)
         hosts = self._backend.hosts(cluster)
-        if isinstance(hosts, Owner):
+        if isinstance(hosts, Provisioner):
             raise UsageError(
                 f"the nodes of {cluster.name} run on this machine, and need no other host",
                 field="cluster",

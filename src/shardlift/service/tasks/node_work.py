@@ -11,7 +11,7 @@ from shardlift.access.audit import note
 from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
 from shardlift.execution.backend import Backend
-from shardlift.hosts.protocol import Driver, Machines, Owner
+from shardlift.hosts.protocol import Driver, Machines, Provisioner
 from shardlift.hosts.ssh.scripts import script_of
 from shardlift.model import Cluster, Finding, Image, Task
 from shardlift.model.requests import Intent, MigrateRequest, Move
@@ -67,7 +67,7 @@ class NodeWork:
 
     def _spare_hosts(self, cluster: Cluster) -> Mapping[str, str] | None:
         """Return the spare hosts of the cluster. None if Shardlift gives its nodes another zone where they are."""
-        return None if isinstance(self._backend.hosts(cluster), Owner) else self._spare.of(cluster)
+        return None if isinstance(self._backend.hosts(cluster), Provisioner) else self._spare.of(cluster)
 
     async def _require_possible(self, cluster: Cluster, intent: Intent) -> None:
         """Raise UsageError unless somebody can do this on the hosts."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from shardlift.errors import UsageError
-from shardlift.hosts.protocol import Driver, Hosts, Owner
+from shardlift.hosts.protocol import Driver, Hosts, Provisioner
 from shardlift.model import Cluster, EngineKind, Image, Policy, Strategy, Version
 from shardlift.planning.paths.versions import hop_allowed
 from shardlift.text.printed import command
@@ -85,14 +85,14 @@ def require_hands(cluster: Cluster, hosts: Hosts, policy: Policy, strategy: Stra
             remedy="add --by-hand to run the commands there yourself, or --host-command with your program; or let "
             f"Shardlift work there: `{command('shardlift cluster adopt {} URL --ssh USER@', cluster.name)}`",
         )
-    if not isinstance(hosts, Owner) and strategy is Strategy.SURGE:
+    if not isinstance(hosts, Provisioner) and strategy is Strategy.SURGE:
         raise UsageError(
             f"Shardlift cannot add nodes to {cluster.name}, because it has only adopted this cluster",
             field="strategy",
             value=str(Strategy.SURGE),
             remedy="choose another strategy",
         )
-    if isinstance(hosts, Owner) and (policy.host_command or (policy.by_hand and not hosts.by_hand)):
+    if isinstance(hosts, Provisioner) and (policy.host_command or (policy.by_hand and not hosts.by_hand)):
         raise UsageError(
             f"Shardlift itself works on the hosts of {cluster.name}",
             field="cluster",

@@ -9,7 +9,7 @@ from dataclasses import replace
 from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, RefusedError
 from shardlift.execution.backend import Backend
-from shardlift.hosts.protocol import Owner
+from shardlift.hosts.protocol import Provisioner
 from shardlift.model import Cluster, Finding, Forecast, Image, Observation, Severity, TaskKind
 from shardlift.model.requests import Intent
 from shardlift.planning.advice.blocked_copies import not_asked_finding, refused_findings
@@ -51,7 +51,7 @@ async def check_rules(
     """Return what `check_intent` returns, and the rule input."""
     async with backend.engine(cluster) as engine:
         # Of other clusters, only the engine can read certificates with a password.
-        readiness = intent.kind is TaskKind.UPGRADING or not isinstance(backend.hosts(cluster), Owner)
+        readiness = intent.kind is TaskKind.UPGRADING or not isinstance(backend.hosts(cluster), Provisioner)
         seen = await _seen(engine, cluster, backend.clock(cluster, clock), readiness=readiness)
         rule_input = await _rule_input(seen, backend, cluster, image, intent)
         plan, forecast, findings = await in_thread_if_large(rule_input.seen, plan_and_forecast, rule_input)
@@ -111,7 +111,7 @@ async def _rule_input(seen: Observation, backend: Backend, cluster: Cluster, ima
         unsaved=intent.unsaved,
         spreads=intent.zones is not None and intent.zones.spreads,
         batch_size=intent.batch_size,
-        operated=intent.policy.operated or not isinstance(driver, Owner),
+        operated=intent.policy.operated or not isinstance(driver, Provisioner),
         hosts=await host_reports(driver, cluster, image, intent),
         reboots=intent.policy.reboot,
         new_hosts=new_hosts,

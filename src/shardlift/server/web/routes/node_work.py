@@ -12,7 +12,7 @@ from starlette.responses import HTMLResponse, Response
 
 from shardlift.access.sessions import Role
 from shardlift.errors import ShardliftError, UsageError
-from shardlift.hosts.protocol import Driver, Machines, Owner
+from shardlift.hosts.protocol import Driver, Machines, Provisioner
 from shardlift.model import Cluster
 from shardlift.model.requests import MigrateRequest, Move, ReplaceRequest, RestartRequest
 from shardlift.planning.estimates.first_estimate import batches_s
@@ -71,7 +71,8 @@ async def _page(visit: Visitor, cluster: Cluster, kind: Kind, form: Form, *, che
         form.refuse(visit, error, *_FIELDS, **_THEIR_NAMES)
     part = shown(
         "node_work.html", **values, standing=standing, kind=kind, form=form, planned=_chosen(form),
-        reboots=isinstance(hosts, Machines) or not isinstance(hosts, Driver), has_hosts=not isinstance(hosts, Owner),
+        reboots=isinstance(hosts, Machines) or not isinstance(hosts, Driver),
+        has_hosts=not isinstance(hosts, Provisioner),
     )  # fmt: skip
     return page(visit, part, status=form.status)
 

@@ -13,7 +13,7 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 from shardlift.access.sessions import Role
 from shardlift.errors import RefusedError, ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
-from shardlift.hosts.protocol import Driver, Owner
+from shardlift.hosts.protocol import Driver, Provisioner
 from shardlift.model import Cluster, PlannedHop, Strategy, Task
 from shardlift.model.requests import UpgradeRequest
 from shardlift.planning.estimates.first_estimate import batches_s
@@ -99,7 +99,7 @@ async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, A
         except ShardliftError as error:
             form.refuse(visit, error, *FIELDS)
     strategies = {
-        one: words for one, words in STRATEGIES.items() if one is not Strategy.SURGE or isinstance(hosts, Owner)
+        one: words for one, words in STRATEGIES.items() if one is not Strategy.SURGE or isinstance(hosts, Provisioner)
     }
     values = {
         "standing": standing,
