@@ -69,7 +69,7 @@ async def test_it_joins_before_the_first_move_and_leaves_after_the_last(lab: Lab
     first, last = task.plan.nodes
     assert {first.name, last.name} < {*masters_of(lab)}, "one master can stay"
     assert [(node.spare, node.spare_zone) for node in task.plan.nodes] == [(SPARE_NAME, first.to_zone)] * 2
-    assert [node.raises_spare for node in task.plan.nodes] == [True, False]
+    assert [node.creates_spare for node in task.plan.nodes] == [True, False]
     assert [node.empties_spare for node in task.plan.nodes] == [False, True]
     fewest: Counter[int] = Counter()
     zones: set[str] = set()
@@ -104,7 +104,7 @@ async def test_data_nodes_move_first_and_without_it(lab: Lab) -> None:
     """All nodes change zones. The elected master comes last."""
     task = await lab.service.move(MigrateRequest(lab.cluster.id, A, D))
     assert [node.spare for node in task.plan.nodes] == [None] * 3 + [SPARE_NAME] * 3
-    assert [node.raises_spare for node in task.plan.nodes] == [False] * 3 + [True, False, False]
+    assert [node.creates_spare for node in task.plan.nodes] == [False] * 3 + [True, False, False]
     lab.fault = votes_at_stops(lab)
     await lab.drive()
     await assert_gone(lab, task)
@@ -114,7 +114,7 @@ async def test_data_nodes_move_first_and_without_it(lab: Lab) -> None:
 async def test_operators_can_see_it(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:
     report = await lab.service.check_move(spread(lab))
     assert report.plan is not None
-    assert {node.spare for node in report.plan.nodes if node.stands_in} == {SPARE_NAME}
+    assert {node.spare for node in report.plan.nodes if node.has_temporary_master} == {SPARE_NAME}
     assert report.forecast is not None
     assert report.forecast.copies == 0
     shown = CheckAnswer.model_validate(report).model_dump(mode="json")
@@ -251,7 +251,7 @@ async def test_elasticsearch_6_with_a_temporary_master(fast_home: Path) -> None:
     async with open_lab(fast_home, masters=(A,) * 4, runs=image, images=(image,)) as lab:
         lab.world.persistent["discovery.zen.minimum_master_nodes"] = "3"
         task = await lab.service.move(spread(lab))
-        assert any(node.stands_in for node in task.plan.nodes)
+        assert any(node.has_temporary_master for node in task.plan.nodes)
         done = await lab.drive()
         assert done.status is TaskStatus.SUCCESS, done.fail_message
         assert lab.spares == []
@@ -284,5 +284,5 @@ async def test_one_moving_master_has_it_too_and_data_nodes_need_none(lab: Lab) -
     for kind, spares in (("ess-master", [(SPARE_NAME, True, True, D)]), ("ess", [(None, False, False, None)] * 2)):
         report = await lab.service.check_move(MigrateRequest(lab.cluster.id, A, D, kind))
         assert report.plan is not None, report.blocking
-        found = [(one.spare, one.raises_spare, one.empties_spare, one.spare_zone) for one in report.plan.nodes]
+        found = [(one.spare, one.creates_spare, one.empties_spare, one.spare_zone) for one in report.plan.nodes]
         assert found == spares[: len(found)]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, cast
 
-from shardlift.execution.nodes.missing_member import astray
+from shardlift.execution.nodes.missing_member import why_missing
 from shardlift.model import NodeSeen
 from tests.support.clusters.observations import member
 from tests.support.clusters.samples import make_cluster, make_image
@@ -29,7 +29,7 @@ async def reason(stray: str = "", **members: str) -> str | None:
     there: dict[str, NodeSeen] = {
         name: replace(member("ess-esn-1-1"), name=name, address=at) for name, at in members.items()
     }
-    return await astray(cast("Any", Lost(stray)), LOST, NODES, there)
+    return await why_missing(cast("Any", Lost(stray)), LOST, NODES, there)
 
 
 async def test_a_node_with_a_new_name_is_recognized_by_its_address() -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from shardlift.model import CopyState, Health, HealthSeen, Strategy
 from shardlift.model.requests import UpgradeRequest
-from shardlift.planning.new_copies import needs_second_look, without_new_indices
+from shardlift.planning.new_copies import must_observe_again, without_new_indices
 from shardlift.planning.rules.lists import check_plan
 from shardlift.simulator.parts import IndexSpec
 from tests.support.clusters.observations import NAMES, copy, index, rule_input
@@ -28,7 +28,7 @@ def test_only_what_stays_is_reported() -> None:
         indices=(*calm.seen.indices, index("logs-1")),
         shards=(*calm.seen.shards, starts, waits),
     )
-    assert needs_second_look(begins)
+    assert must_observe_again(begins)
     assert check_plan(replace(calm, seen=begins)) != ()
     assert check_plan(replace(calm, seen=without_new_indices(calm.seen, begins))) == ()
     stays = check_plan(replace(calm, seen=without_new_indices(begins, begins)))
@@ -54,6 +54,6 @@ def test_a_young_index_may_need_longer_than_both_looks(age_s: int, replicas: int
 async def test_a_check_right_after_a_new_index_looks_again(lab: Lab) -> None:
     lab.world.create_index(IndexSpec("logs-2", primaries=1, replicas=1, copy_bytes=2**20))
     seen = await lab.service.backend.engine(lab.cluster).observe()
-    assert needs_second_look(seen)
+    assert must_observe_again(seen)
     asked = UpgradeRequest(cluster_id=lab.cluster.id, image=NEW.id, strategy=Strategy.IN_PLACE)
     assert (await lab.service.check(asked)).blocking == ()

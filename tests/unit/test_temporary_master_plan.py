@@ -63,7 +63,7 @@ def test_elasticsearch_6_gets_one_only_if_its_minimum_stays_a_majority(
     asked = on_elasticsearch_6(moving(masters=masters), least)
     plan, _, findings = plan_and_forecast(asked)
     assert plan is not None, findings
-    assert any(node.stands_in for node in plan.nodes) is added
+    assert any(node.has_temporary_master for node in plan.nodes) is added
     found = [one for one in findings if one.rule == "master_quorum"]
     assert [one.severity for one in found] == ([] if added else [Severity.WARN])
     assert all("minimum_master_nodes" in one.evidence for one in found)
@@ -75,8 +75,8 @@ def test_surge_has_a_spare_node_and_a_temporary_master() -> None:
     assert forecast is not None
     spares = [node.spare for node in plan.nodes]
     assert spares == ["lab-1-spare-4"] * 3 + [SPARE_NAME] * 3
-    assert [node.stands_in for node in plan.nodes] == [False] * 3 + [True] * 3
-    assert [node.raises_spare for node in plan.nodes] == [True, False, False] * 2
+    assert [node.has_temporary_master for node in plan.nodes] == [False] * 3 + [True] * 3
+    assert [node.creates_spare for node in plan.nodes] == [True, False, False] * 2
     assert [node.empties_spare for node in plan.nodes] == [False, False, True] * 2
 
 
@@ -86,7 +86,7 @@ def test_the_repair_of_a_missing_master_needs_none() -> None:
     here = tuple(node for node in asked.seen.nodes if node.name != out)
     plan, _, findings = plan_and_forecast(replace(asked, seen=replace(asked.seen, nodes=here)))
     assert plan is not None, findings
-    replaced = [node.name for node in plan.nodes if node.stands_in]
+    replaced = [node.name for node in plan.nodes if node.has_temporary_master]
     assert plan.nodes[0].name == out
     assert replaced == [node.name for node in plan.nodes[-2:]]
 
@@ -96,11 +96,11 @@ def test_masters_with_data_need_none() -> None:
     nodes = tuple(replace(node, roles=BOTH) for node in asked.seen.nodes)
     plan, _, findings = plan_and_forecast(replace(asked, seen=replace(asked.seen, nodes=nodes)))
     assert plan is not None, findings
-    assert not any(node.stands_in for node in plan.nodes)
+    assert not any(node.has_temporary_master for node in plan.nodes)
 
 
 @pytest.mark.parametrize("kind", [TaskKind.UPGRADING, TaskKind.REBOOTING, TaskKind.REPLACING])
 def test_other_tasks_need_none(kind: TaskKind) -> None:
     plan, _, findings = plan_and_forecast(moving(kind=kind, to_zones={}))
     assert plan is not None, findings
-    assert not any(node.stands_in for node in plan.nodes)
+    assert not any(node.has_temporary_master for node in plan.nodes)

@@ -155,7 +155,7 @@ class Executor:
             task.policy.operated,
         )
         self._also_away = {
-            node.name: frozenset(other.name for other in batch if other is not node) | node.away_too
+            node.name: frozenset(other.name for other in batch if other is not node) | node.spares_away
             for batch in task.plan.batches
             for node in batch
         }

@@ -229,7 +229,7 @@ class Driver(Hosts):
         It runs once per key. After a failure, the next call runs it again.
         """
 
-    async def errands_done(self, node: Node, *, key: str, script: bool, reboot: bool) -> bool:
+    async def script_and_reboot_done(self, node: Node, *, key: str, script: bool, reboot: bool) -> bool:
         """Return whether it is certain that the script of this key has ended well, and that the host has rebooted.
 
         `script`, `reboot`: which of the two the task wants. Changes nothing.

@@ -15,7 +15,7 @@ from shardlift.hosts.protocol import Hosts, ProcessSeen
 from shardlift.model import Image, NewHost, Node, NodeSeen
 
 
-class UnreachedHosts(Hosts):
+class RestOnlyHosts(Hosts):
     """Answers from the cluster. `open_engine` returns a client that this class closes."""
 
     def __init__(self, open_engine: Callable[[], Engine]) -> None:

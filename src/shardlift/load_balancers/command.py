@@ -8,7 +8,7 @@ import signal
 from contextlib import suppress
 
 from shardlift.errors import HookError
-from shardlift.load_balancers.protocol import OrderedOnly
+from shardlift.load_balancers.protocol import WithoutStatus
 from shardlift.model import Node, TrafficAction, filled, values_of
 from shardlift.system.program import USUAL_UMASK, said, visible_environment
 
@@ -16,7 +16,7 @@ _KEPT_BYTES = 2000
 _CHUNK_BYTES = 16_384
 
 
-class CommandHook(OrderedOnly):
+class CommandHook(WithoutStatus):
     """Run `argv` with its placeholders filled in. The program succeeds if it ends with code 0 within `timeout_s`."""
 
     def __init__(self, argv: tuple[str, ...], timeout_s: float) -> None:

@@ -10,11 +10,11 @@ from urllib.parse import quote, urlsplit
 import httpx
 
 from shardlift.errors import HookError
-from shardlift.load_balancers.protocol import OrderedOnly
+from shardlift.load_balancers.protocol import WithoutStatus
 from shardlift.model import Node, TrafficAction, TrafficHook, filled, values_of
 
 
-class HttpHook(OrderedOnly):
+class HttpHook(WithoutStatus):
     """Send a small JSON document to the hook's URL. The call succeeds with a 2xx answer; it follows no redirects.
 
     No message contains the answer, the headers, or the path and query of the URL, because they can have secrets.

@@ -24,7 +24,7 @@ class LoadBalancer(Protocol):
         """Count the open and queued requests for the node. None if the load balancer cannot say."""
 
 
-class OrderedOnly(ABC):
+class WithoutStatus(ABC):
     """A load balancer that follows orders, but cannot say what its pools are and who is connected."""
 
     @abstractmethod

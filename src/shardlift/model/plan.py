@@ -111,17 +111,17 @@ class NodePlan:
     leaving: Leaving | None = None
 
     @property
-    def stands_in(self) -> bool:
+    def has_temporary_master(self) -> bool:
         """Whether its spare is an extra master."""
         return self.spare_zone is not None
 
     @property
-    def raises_spare(self) -> bool:
+    def creates_spare(self) -> bool:
         """Whether its spare has to be made and started before anything leaves it: it is the first that fills it."""
         return self.spare is not None and self.fills == self.spare
 
     @property
-    def away_too(self) -> frozenset[str]:
+    def spares_away(self) -> frozenset[str]:
         """Names of those that are away when this node is, and are no nodes of the plan."""
         return frozenset({self.spare}) if self.takes_over and self.spare else frozenset()
 

@@ -13,7 +13,7 @@ _YOUNG_S = 60.0
 _SETTLED = frozenset({CopyState.STARTED, CopyState.RELOCATING})
 
 
-def needs_second_look(seen: Observation) -> bool:
+def must_observe_again(seen: Observation) -> bool:
     """Return whether copies start now. The health and the shards come from two calls, so one of them can be newer."""
     return bool(seen.health.initializing) or any(
         copy.state is CopyState.INITIALIZING or copy.unassigned_reason == _NEW

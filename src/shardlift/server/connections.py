@@ -36,7 +36,7 @@ _RESERVED_MIN = 56  # descriptors for files, the database and one cluster's clie
 _CONNECTIONS_MIN = 8
 _BACKLOG = 2048
 _PAUSE_S = 0.1
-_LOOK_S = 1.0
+_SWEEP_S = 1.0
 _LOG_S = 60.0
 _NEVER_S = 10**6
 
@@ -158,8 +158,8 @@ class _Connection:
     request: object = None
     unsent: int = 0
 
-    def look(self, now_s: float) -> None:
-        """Restart the time if the client has sent a request, or read a part of its answer, since the last look."""
+    def note_progress(self, now_s: float) -> None:
+        """Restart the time if the client has sent a request, or read a part of its answer, since the last call."""
         waits, unsent = self.protocol.waits_for_client(), self.protocol.unsent_bytes()
         if waits != self.waits or self.protocol.cycle is not self.request or 0 < unsent < self.unsent:
             self.since_s = now_s
@@ -195,7 +195,7 @@ class Gate:
         self._tls: dict[str, Any] = {"ssl": ssl} if ssl else {}
         self._proxies = settings.proxy_networks
         self._timeout_s = settings.request_timeout_s
-        self._look_s = min(_LOOK_S, self._timeout_s / 4)
+        self._sweep_s = min(_SWEEP_S, self._timeout_s / 4)
         self._max = connections_max(settings)
         # Few at once: a new connection must not make room for others before we have looked for its request.
         self._accepted_at_once = max(1, min(16, self._max // 16))
@@ -207,12 +207,12 @@ class Gate:
         self._loop = asyncio.get_running_loop()
         listener.setblocking(False)
         self._resume = self._loop.call_soon(self._accept_more)
-        self._next_look = self._loop.call_soon(self._look)
+        self._next_sweep = self._loop.call_soon(self._sweep)
 
     def close(self) -> None:
         """Accept no more connections."""
         self._resume.cancel()
-        self._next_look.cancel()
+        self._next_sweep.cancel()
         self._loop.remove_reader(self._listener)
 
     def abort_all(self) -> None:
@@ -278,7 +278,7 @@ class Gate:
             while site.waiting:
                 connection = site.waiting.popleft()
                 since_s = connection.since_s
-                connection.look(now_s)
+                connection.note_progress(now_s)
                 if connection not in self._connections or not connection.waits:
                     continue
                 if connection.since_s != since_s:
@@ -298,22 +298,22 @@ class Gate:
             if not site.count:
                 del self._sites[connection.site]
 
-    def _look(self) -> None:
+    def _sweep(self) -> None:
         """Close the connections whose clients take too long, and find those that may make room."""
         now_s = self._loop.time()
         for site in self._sites.values():
             site.waiting.clear()
         for connection in tuple(self._connections):
-            connection.look(now_s)
+            connection.note_progress(now_s)
             # The API itself answers a client whose body is late, and needs a moment for it.
-            if connection.waits and now_s - connection.since_s > self._timeout_s + self._look_s:
+            if connection.waits and now_s - connection.since_s > self._timeout_s + self._sweep_s:
                 connection.abort()
         for connection in sorted(self._connections, key=lambda one: one.since_s):
             if connection.waits:
                 self._sites[connection.site].waiting.append(connection)
         if self._closed:
             self._warn(f"closed {self._closed} connections, because at most {self._max} may be open")
-        self._next_look = self._loop.call_later(self._look_s, self._look)
+        self._next_sweep = self._loop.call_later(self._sweep_s, self._sweep)
 
     def _warn(self, reason: str) -> None:
         """Log this, but not more than one such line a minute: a flood of connections must not become one of lines."""

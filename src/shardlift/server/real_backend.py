@@ -13,8 +13,8 @@ from shardlift.execution.backend import Backend
 from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.local.driver import LocalDriver
 from shardlift.hosts.protocol import Hosts
-from shardlift.hosts.rest_only import UnreachedHosts
-from shardlift.hosts.ssh.agents import ReachedHosts
+from shardlift.hosts.rest_only import RestOnlyHosts
+from shardlift.hosts.ssh.agents import HostAgents
 from shardlift.hosts.ssh.driver import RemoteHosts
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
@@ -34,7 +34,7 @@ class RealBackend(Backend):
         self._settings = settings
         self._images = ImageStore(settings.images_path)
         self.local = LocalDriver(settings, self._images)
-        self._reached: dict[tuple[str | None, str | None], ReachedHosts] = {}
+        self._reached: dict[tuple[str | None, str | None], HostAgents] = {}
 
     def engine(self, cluster: Cluster) -> RestEngine:
         created = kind_of(cluster.driver).created
@@ -55,10 +55,10 @@ class RealBackend(Backend):
         access = access_of(self._encryption, cluster)
         login = access.ssh
         if login is None:
-            return UnreachedHosts(lambda: self.engine(cluster))
+            return RestOnlyHosts(lambda: self.engine(cluster))
         key = login.user, login.sudo_password
         if key not in self._reached:  # clusters with the same login share the connections
-            self._reached[key] = ReachedHosts(login, self._settings)
+            self._reached[key] = HostAgents(login, self._settings)
         return RemoteHosts(
             cluster.nodes, login.units, self._reached[key].agent, self.catalogue, self._images, access=access
         )

@@ -163,7 +163,7 @@ class Trial:
             frozenset(name for node in batch for name in (node.name, node.spare if node.takes_over else None) if name)
             for batch in task.plan.batches
         )
-        self.invariants.replaced_masters = frozenset(node.name for node in task.plan.nodes if node.stands_in)
+        self.invariants.replaced_masters = frozenset(node.name for node in task.plan.nodes if node.has_temporary_master)
         return task
 
     async def _request(self, service: Service) -> Task:

@@ -13,7 +13,7 @@ from unittest.mock import patch
 from shardlift.execution import executor
 from shardlift.execution.context import Outcome, StepContext, StepFailedError
 from shardlift.execution.executor import Executor
-from shardlift.execution.nodes import danger, spare_nodes
+from shardlift.execution.nodes import spare_nodes, stop_check
 from shardlift.execution.shards import evacuation
 from shardlift.execution.steps import cluster_rejoin, node_shutdown
 from shardlift.execution.undo_log import UndoLog
@@ -63,7 +63,7 @@ def no_last_look_and_no_rules() -> Iterator[None]:
         "nodes_present", "unavailable_budget", "cluster_healthy", "last_started_copy", "one_master_at_a_time",
         "master_quorum",
     )  # fmt: skip
-    with unseen, patch.object(node_shutdown, "_last_look", no_look):
+    with unseen, patch.object(node_shutdown, "_require_may_stop", no_look):
         yield
 
 
@@ -72,7 +72,7 @@ def last_copy_unguarded() -> Iterator[None]:
     """Neither the rules nor the shutdown check for the last started copy."""
     with (
         without_rules("last_started_copy"),
-        patch.object(danger, "last_copies", no_copies),
+        patch.object(stop_check, "last_copies", no_copies),
         step(SubStep.DATA_MIGRATION, half_a_drain),
     ):
         yield
@@ -301,7 +301,7 @@ def nobody_waits_for_shards() -> Iterator[None]:
         return (await ctx.engine.health()).status
 
     unseen = without_rules("cluster_healthy", "last_started_copy")
-    with unseen, patch.object(cluster_rejoin, "_stable", stable), patch.object(danger, "last_copies", no_copies):
+    with unseen, patch.object(cluster_rejoin, "_stable", stable), patch.object(stop_check, "last_copies", no_copies):
         yield
 
 
@@ -331,7 +331,7 @@ def too_many_votes() -> Iterator[None]:
     with (
         patch.object(order, "masters_at_once", all_of_them),
         patch.object(batches, "masters_at_once", all_of_them),
-        patch.object(danger, "_votes_short", enough),
+        patch.object(stop_check, "_votes_short", enough),
         without_rules("master_quorum"),
     ):
         yield
@@ -353,7 +353,7 @@ def masters_leave_before_the_extra_one_votes() -> Iterator[None]:
     with (
         patch.object(spare_nodes, "_join", started),
         patch.object(spare_nodes, "votes_with", enough),
-        patch.object(danger, "_away", none_away),
+        patch.object(stop_check, "_away", none_away),
     ):
         yield
 

@@ -50,7 +50,7 @@ class ByDriver:
             )
         return Outcome(f"The engine process ended {stopped.took_s:.1f} s after SIGTERM.", evidence)
 
-    async def errands(self, ctx: StepContext) -> Outcome:
+    async def script_and_reboot(self, ctx: StepContext) -> Outcome:
         evidence: dict[str, object] = {}
         done = []
         if ctx.policy.script:

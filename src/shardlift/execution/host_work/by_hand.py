@@ -17,9 +17,9 @@ from shardlift.execution.context import (
     SuspendedError,
 )
 from shardlift.execution.host_work.by_others import ByOthers, arrival, has_stopped, members_of
-from shardlift.execution.nodes.danger import danger, stop_question
 from shardlift.execution.nodes.joining import JOIN_PAUSE_S, another_joins
-from shardlift.execution.nodes.missing_member import astray
+from shardlift.execution.nodes.missing_member import why_missing
+from shardlift.execution.nodes.stop_check import rule_input_for_stop, why_not_stop
 from shardlift.execution.shards.late_copies import move_late_copies
 from shardlift.model import ALLOCATION_ENABLE, NodeSeen, Severity, SubStep, Wait, WaitKind, paused
 from shardlift.planning.advice.by_hand import instruction, replacement_instruction, restart_instruction
@@ -53,7 +53,7 @@ class ByHand(ByOthers):
     async def replace(self, _ctx: StepContext) -> Outcome:
         return Outcome("Left to the person who works on the host.")
 
-    errands = replace
+    script_and_reboot = replace
 
     async def start(self, ctx: StepContext) -> Outcome:
         """If the old version runs again, for example after a reboot of the host, the person has to stop it again."""
@@ -74,7 +74,9 @@ class ByHand(ByOthers):
                 elif gone := await _others_down(ctx, members):
                     state = "does not answer; if it has stopped," if members is None else "has stopped, too;"
                     await _ask_to_fix(ctx, f"{', '.join(map(named, gone))} {state} start it again at once")
-                elif members is not None and (why := await astray(ctx.engine, ctx.node, ctx.cluster.nodes, members)):
+                elif members is not None and (
+                    why := await why_missing(ctx.engine, ctx.node, ctx.cluster.nodes, members)
+                ):
                     await _ask_to_fix(ctx, why)
                 else:
                     await _ask(ctx, f"{named(ctx.node.name)} to come back as {ctx.image.reference}", todo)
@@ -89,24 +91,24 @@ class _Watch:
         self._ctx = ctx
         self._problem: str | None = None
         self._held: bool | None = None
-        self._look_at_s = -math.inf
+        self._read_at_s = -math.inf
         self._no_return: str | None = None
         self._rule_at_s = ctx.clock.elapsed_s() + _RULE_S
 
     async def may_stop(self) -> bool:
         ctx, begun_s = self._ctx, self._ctx.clock.elapsed_s()
-        if begun_s >= self._look_at_s:
-            self._problem = await self._look()
-            self._look_at_s = begun_s + READING_REST * (ctx.clock.elapsed_s() - begun_s)
+        if begun_s >= self._read_at_s:
+            self._problem = await self._read_problem()
+            self._read_at_s = begun_s + READING_REST * (ctx.clock.elapsed_s() - begun_s)
             await self._hold(held=self._problem is None)
         if self._problem is not None:
             await _ask_to_fix(ctx, f"leave {named(ctx.node.name)} running for now: {self._problem}")
         return self._problem is None
 
-    async def _look(self) -> str | None:
+    async def _read_problem(self) -> str | None:
         """Return why the node may not stop now. The last copies of new indices begin to leave it."""
         ctx = self._ctx
-        problem = await danger(ctx)
+        problem = await why_not_stop(ctx)
         if problem is not None and not problem.findings:
             return problem.message
         if await ctx.engine.snapshot_runs():
@@ -120,7 +122,7 @@ class _Watch:
 
     async def _copies_would_not_return(self) -> str | None:
         if self._ctx.clock.elapsed_s() >= self._rule_at_s:
-            findings = copies_can_return(await stop_question(self._ctx))
+            findings = copies_can_return(await rule_input_for_stop(self._ctx))
             found = next((one for one in findings if one.severity is Severity.BLOCK), None)
             self._no_return = (
                 None if found is None else f"{found.reason}: {found.subject} ({found.evidence}); remedy: {found.remedy}"

@@ -41,7 +41,7 @@ class ByProgram(ByOthers):
             remedy="run the program by hand with SHARDLIFT_ACTION=stop, see what it does, then retry",
         )
 
-    async def errands(self, ctx: StepContext) -> Outcome:
+    async def script_and_reboot(self, ctx: StepContext) -> Outcome:
         wanted = {"run": bool(ctx.policy.script), "reboot": ctx.policy.reboot}
         return Outcome(
             "Your program has done what you wanted while the node was away.",

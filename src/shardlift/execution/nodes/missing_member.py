@@ -9,7 +9,7 @@ from shardlift.model import Node, NodeSeen
 from shardlift.text.printed import named
 
 
-async def astray(engine: Engine, node: Node, nodes: Iterable[Node], members: Mapping[str, NodeSeen]) -> str | None:
+async def why_missing(engine: Engine, node: Node, nodes: Iterable[Node], members: Mapping[str, NodeSeen]) -> str | None:
     """Return what is wrong and what to do, None if nothing is known. `nodes`: those that the cluster should have."""
     own, known = named(node.name), {one.name for one in nodes}
     host = node.address if ":" not in node.address else f"[{node.address}]"

@@ -138,7 +138,9 @@ class ResumeState:
         policy = (await self.journal.control(self.task_id)).policy
         if self._done(name, SubStep.NODE_REPLACEMENT) or not (policy.script or policy.reboot):
             return True
-        return await hosts.errands_done(node, key=self.task_id, script=bool(policy.script), reboot=policy.reboot)
+        return await hosts.script_and_reboot_done(
+            node, key=self.task_id, script=bool(policy.script), reboot=policy.reboot
+        )
 
     def _is_as_planned(self, plan: NodePlan, member: NodeSeen) -> bool:
         """Whether the member is a new process, with the version, the zone and the disk of the plan."""

@@ -39,7 +39,7 @@ async def join_temporary_master(ctx: StepContext) -> None:
 
     Does nothing if the plan has no temporary master for the node. Raises StepFailedError.
     """
-    if ctx.plan.spare is None or not ctx.plan.stands_in:
+    if ctx.plan.spare is None or not ctx.plan.has_temporary_master:
         return
     await join_spare(ctx, ctx.plan.spare)
     await votes_with(ctx, ctx.plan.spare)
@@ -188,7 +188,7 @@ async def known_spare(ctx: StepContext, name: str) -> Node | None:
 async def _new_spare(ctx: StepContext, name: str) -> Node:
     rule_input = await ctx.rule_input(await ctx.engine.observe())
     ((address, http_port, transport_port),) = await ctx.provisioner.allocate(1, await ctx.undo_log.addresses())
-    if ctx.plan.stands_in:
+    if ctx.plan.has_temporary_master:
         kind, roles = InstanceType.MASTER, temporary_master_roles(ctx.node, rule_input.seen.node(ctx.node.name))
     else:
         kind, roles = ctx.node.instance_type, spare_roles(ctx.node, votes=needs_master(rule_input))

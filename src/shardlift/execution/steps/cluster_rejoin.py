@@ -10,7 +10,7 @@ from shardlift.errors import EngineError, HookError
 from shardlift.execution.context import READING_REST, Outcome, StepContext, StepFailedError, SuspendedError
 from shardlift.execution.nodes.ended_process import engine_ended
 from shardlift.execution.nodes.joining import JOIN_PAUSE_S, another_joins
-from shardlift.execution.nodes.missing_member import astray
+from shardlift.execution.nodes.missing_member import why_missing
 from shardlift.execution.shards.missing_copies import Unassigned, canary_copies
 from shardlift.execution.undo_log import VOTING
 from shardlift.hosts.protocol import Provisioner
@@ -80,7 +80,7 @@ async def _approved(ctx: StepContext, member: NodeSeen) -> None:
     This wait has no limit. The cluster misses only replicas that no other node takes, and the wait names them. If
     someone removes the exclusion of the node in the meantime, Shardlift restores it.
     """
-    reported, held, missing, look_at_s = "", 0, "", -math.inf
+    reported, held, missing, read_at_s = "", 0, "", -math.inf
     async for _ in ctx.rounds(math.inf):
         control = await ctx.control()
         if control.approved or control.aborting:
@@ -91,11 +91,11 @@ async def _approved(ctx: StepContext, member: NodeSeen) -> None:
         if ctx.plan.drained:
             with suppress(EngineError):  # the next round tries again
                 await ctx.undo_log.add_token(EXCLUDE_NAME, ctx.node.name)
-        if (begun_s := ctx.clock.elapsed_s()) < look_at_s:
+        if (begun_s := ctx.clock.elapsed_s()) < read_at_s:
             continue
         with suppress(EngineError):
             held, missing = await canary_copies(ctx)
-        look_at_s = begun_s + max(_CANARY_LOOK_S, READING_REST * (ctx.clock.elapsed_s() - begun_s))
+        read_at_s = begun_s + max(_CANARY_LOOK_S, READING_REST * (ctx.clock.elapsed_s() - begun_s))
         took = f"more shards until then; it took {held} when someone started it after the task had failed"
         reason = f"approval; the canary is back as {member.engine} {member.version}, and takes no "
         reason += took if held else "shards until then"
@@ -128,7 +128,7 @@ async def _joined(ctx: StepContext) -> NodeSeen:
             remedy = "fix the cause that the log names, start the node, then retry"
             raise await engine_ended(ctx, ctx.node, what, remedy=remedy)
     else:
-        why = await astray(ctx.engine, ctx.node, ctx.cluster.nodes, members)
+        why = await why_missing(ctx.engine, ctx.node, ctx.cluster.nodes, members)
         raise StepFailedError(
             f"the node did not join within {ctx.settings.rejoin_timeout_s:.0f} s{f': {why}' if why else ''}",
             evidence={"log": list(await ctx.hosts.log_tail(ctx.node))},
@@ -169,12 +169,12 @@ async def _stable(ctx: StepContext, progress: Mapping[str, object]) -> Health:
 
     Raises StepFailedError after `rejoin_timeout_s` in which nothing has moved.
     """
-    moving, waiting = _Moving(ctx), Unassigned(ctx)
+    recoveries, waiting = _RecoveryProgress(ctx), Unassigned(ctx)
     gone_since_s: float | None = None
-    look_at_s = -math.inf
+    read_at_s = -math.inf
     why, remedy = "the cluster did not answer", None
     async for _ in ctx.rounds(math.inf):
-        if moving.stalled:
+        if recoveries.stalled:
             break
         try:
             # Right after the join, copies are unassigned and nothing moves yet, so the engine waits for green itself.
@@ -199,17 +199,17 @@ async def _stable(ctx: StepContext, progress: Mapping[str, object]) -> Health:
                 if health.status is Health.GREEN:
                     return health.status
                 begun_s = ctx.clock.elapsed_s()
-                if begun_s < look_at_s:
+                if begun_s < read_at_s:
                     continue
                 seen = await ctx.engine.observe()
                 unexplained = unexplained_unassigned(seen)
-                look_at_s = begun_s + READING_REST * (ctx.clock.elapsed_s() - begun_s)
+                read_at_s = begun_s + READING_REST * (ctx.clock.elapsed_s() - begun_s)
                 if health.status is Health.YELLOW and not unexplained:
                     return health.status
                 why, remedy = await waiting.explained(seen, unexplained), waiting.remedy
             else:
                 why, remedy = f"{health.initializing} copies initializing, {health.relocating} relocating", None
-                await moving.look(health)
+                await recoveries.update(health)
             waiting_for = f"the cluster to become stable: {why}{f'; remedy: {remedy}' if remedy else ''}"
             await ctx.report({**progress, "waiting_for": waiting_for, "shards_left": health.initializing})
         except EngineError as error:
@@ -221,26 +221,26 @@ async def _stable(ctx: StepContext, progress: Mapping[str, object]) -> Health:
     )
 
 
-class _Moving:
+class _RecoveryProgress:
     """Whether copies still arrive. Terabytes may take hours."""
 
     def __init__(self, ctx: StepContext) -> None:
         self._ctx = ctx
         self._seen: object = None
         self._moved_s = ctx.clock.elapsed_s()
-        self._look_at_s = 0.0
+        self._read_at_s = 0.0
 
     @property
     def stalled(self) -> bool:
         return self._ctx.clock.elapsed_s() - self._moved_s >= self._ctx.settings.rejoin_timeout_s
 
-    async def look(self, health: HealthSeen) -> None:
+    async def update(self, health: HealthSeen) -> None:
         begun_s = self._ctx.clock.elapsed_s()
-        if begun_s < self._look_at_s:
+        if begun_s < self._read_at_s:
             return
         copied = sum(one.bytes for one in await self._ctx.engine.recoveries())
         now_s = self._ctx.clock.elapsed_s()
-        self._look_at_s = begun_s + READING_REST * (now_s - begun_s)
+        self._read_at_s = begun_s + READING_REST * (now_s - begun_s)
         if self._seen != (seen := (health.initializing, health.relocating, copied)):
             self._seen, self._moved_s = seen, now_s
 

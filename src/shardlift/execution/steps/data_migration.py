@@ -25,7 +25,7 @@ async def data_migration(ctx: StepContext) -> Outcome:
     if "spare" in ctx.evidence_of(SubStep.NODE_REPLACEMENT):
         # Someone started the half-upgraded node. It already has the data folder of the spare node, and keeps it.
         return await with_raised_rate(ctx, move_last_copies)
-    if ctx.plan.stands_in:
+    if ctx.plan.has_temporary_master:
         await join_temporary_master(ctx)
         return Outcome(
             f"The node has no copies. The temporary master {ctx.plan.spare} votes in its place.",

@@ -16,5 +16,9 @@ async def node_replacement(ctx: StepContext) -> Outcome:
     records the switch by task, and does not repeat it.
     """
     if not ctx.replaced:
-        return await host_work(ctx.policy).errands(ctx) if ctx.policy.script or ctx.policy.reboot else ONLY_RESTARTED
+        return (
+            await host_work(ctx.policy).script_and_reboot(ctx)
+            if ctx.policy.script or ctx.policy.reboot
+            else ONLY_RESTARTED
+        )
     return await host_work(ctx.policy).replace(ctx)

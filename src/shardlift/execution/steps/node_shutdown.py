@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from shardlift.execution.context import Outcome, StepContext, StepFailedError
 from shardlift.execution.host_work import host_work
-from shardlift.execution.nodes.danger import danger
 from shardlift.execution.nodes.spare_nodes import join_temporary_master
+from shardlift.execution.nodes.stop_check import why_not_stop
 from shardlift.execution.shards.late_copies import LateCopies, move_late_copies
 from shardlift.hosts.ssh.scripts import script_of
 
@@ -27,11 +27,11 @@ async def node_shutdown(ctx: StepContext) -> Outcome:
         await ctx.hosts.prepare(ctx.image)
     if await ctx.hosts.process(ctx.node) is not None:
         await join_temporary_master(ctx)
-        await _last_look(ctx)
+        await _require_may_stop(ctx)
     return await host_work(ctx.policy).stop(ctx)
 
 
-async def _last_look(ctx: StepContext) -> None:
+async def _require_may_stop(ctx: StepContext) -> None:
     """Raise StepFailedError unless the cluster can do without the node now.
 
     A master-eligible node that hangs stays in the cluster for half a minute, but its vote is already missing. The
@@ -40,7 +40,7 @@ async def _last_look(ctx: StepContext) -> None:
     problem, moved_s = None, None
     async for _ in ctx.rounds(ctx.settings.drain_timeout_s):
         await _snapshots_end(ctx)
-        problem = await danger(ctx)
+        problem = await why_not_stop(ctx)
         if problem is None:
             return
         late = await move_late_copies(ctx) if problem.findings else LateCopies()

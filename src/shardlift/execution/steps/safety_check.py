@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from shardlift.execution.context import READING_REST, Outcome, StepContext, StepFailedError
-from shardlift.execution.nodes.danger import stop_question
+from shardlift.execution.nodes.stop_check import rule_input_for_stop
 from shardlift.execution.shards.late_copies import move_late_copies
 from shardlift.model import Finding, Health, Observation, Severity
 from shardlift.planning.rules.lists import check_node
@@ -52,7 +52,7 @@ async def _wait_for_rules(ctx: StepContext) -> tuple[Observation, tuple[Finding,
         begun_s = ctx.clock.elapsed_s()
         if begun_s < look_at_s:
             continue
-        asked = await stop_question(ctx)
+        asked = await rule_input_for_stop(ctx)
         seen, findings = asked.seen, check_node(asked)
         blocking = tuple(finding for finding in findings if finding.severity is Severity.BLOCK)
         if not blocking:

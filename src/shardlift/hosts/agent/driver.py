@@ -86,7 +86,7 @@ class AgentDriver(Driver):
         agent, key = self.agent(node), f"{key}-{node.id}"
         return await run_script(agent, node.name, script, key=key, environment=environment, timeout_s=timeout_s)
 
-    async def errands_done(self, node: Node, *, key: str, script: bool, reboot: bool) -> bool:
+    async def script_and_reboot_done(self, node: Node, *, key: str, script: bool, reboot: bool) -> bool:
         if reboot or not script:
             return not reboot
         ended = await self.agent(node).as_user(["sh", "-c", _SCRIPT_END, "sh", f"{key}-{node.id}"])

@@ -12,7 +12,7 @@ from shardlift.hosts.ssh.commands import SshHosts
 from shardlift.model import SshLogin
 
 
-class ReachedHosts:
+class HostAgents:
     """The hosts of one login, and the agent of each."""
 
     def __init__(self, login: SshLogin, settings: Settings) -> None:

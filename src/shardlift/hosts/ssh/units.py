@@ -241,10 +241,10 @@ class Units(AgentDriver, Revertible):
     async def leave_note(self, node: Node, lines: Sequence[str], *, key: str) -> None:
         await self.agent(node).note(key, self.unit(node), lines)
 
-    async def errands_done(self, node: Node, *, key: str, script: bool, reboot: bool) -> bool:
+    async def script_and_reboot_done(self, node: Node, *, key: str, script: bool, reboot: bool) -> bool:
         if reboot and not await self.agent(node).rebooted(key, self.unit(node)):
             return False
-        return await super().errands_done(node, key=key, script=script, reboot=False)
+        return await super().script_and_reboot_done(node, key=key, script=script, reboot=False)
 
     async def current_image(self, node: Node) -> str | None:
         installed = await self.agent(node).installed(self.unit(node))

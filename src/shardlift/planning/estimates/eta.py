@@ -157,7 +157,7 @@ def _shape(plan: NodePlan, rows: Sequence[StepRow]) -> object:
     """Return all that `_parts` reads of a node that has not begun. None for any other node."""
     if any(map(_PROGRESS, rows)) or countOf(map(_STATUS, rows), StepStatus.WAITING) != _SUB_STEPS:
         return None
-    return plan.raises_spare, plan.takes_over, plan.empties_spare, plan.stands_in, plan.leaving
+    return plan.creates_spare, plan.takes_over, plan.empties_spare, plan.has_temporary_master, plan.leaving
 
 
 def _left_of_batch(
@@ -189,13 +189,13 @@ def _parts(
     row: StepRow, plan: NodePlan, took: Mapping[int, _Took], paces: _Paces, now: datetime
 ) -> Iterator[_Part | None]:
     """Yield the rest of one sub-step, and the work on the spare node within it. None: unknown."""
-    if row.order == _DRAIN and plan.raises_spare and not row.progress.keys() & {"bytes_left", "shards_left"}:
+    if row.order == _DRAIN and plan.creates_spare and not row.progress.keys() & {"bytes_left", "shards_left"}:
         yield _share(_SPARE_BOOT, row, took.get(_SPARE_BOOT) or took.get(_BOOT), now)
         row = replace(row, status=StepStatus.WAITING)  # the drain itself has not begun
     if row.order == _REPLACED and plan.takes_over:
         yield _share(_SPARE_STOP, row, took.get(_SHUTDOWN), now)
         row = replace(row, status=StepStatus.WAITING)
-    if row.order == _LAST and plan.empties_spare and not plan.stands_in:
+    if row.order == _LAST and plan.empties_spare and not plan.has_temporary_master:
         yield _share(_SPARE_DRAIN, row, took.get(_DRAIN), now)
         row = replace(row, status=StepStatus.WAITING)
     if row.order == _HOLD and row.status is not StepStatus.RUNNING:
@@ -282,7 +282,7 @@ def _measured(task: Task) -> Mapping[int, _Took]:
     """
     odd_ones = {(node.name, _REJOIN) for node in task.plan.nodes if node.canary}
     odd_ones |= {(node.name, _LAST) for node in task.plan.nodes if node.empties_spare}
-    firsts = {node.name for node in task.plan.nodes if node.raises_spare}
+    firsts = {node.name for node in task.plan.nodes if node.creates_spare}
     clean: dict[int, list[float]] = defaultdict(list)
     other: dict[int, list[float]] = defaultdict(list)
     for row in task.succeeded:

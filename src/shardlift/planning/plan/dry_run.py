@@ -202,7 +202,9 @@ class _Walk:
             self._drain(place, tally, drain(state, chooser, place, self._leaves))
 
     def _raise_spares(self, batch: tuple[NodePlan, ...]) -> None:
-        for name in dict.fromkeys(node.spare for node in batch if node.spare is not None and not node.stands_in):
+        for name in dict.fromkeys(
+            node.spare for node in batch if node.spare is not None and not node.has_temporary_master
+        ):
             if not self._state.places[name].present:
                 bring_back(self._state, self._chooser, self._state.places[name])
 
@@ -219,7 +221,7 @@ class _Walk:
 
     def _empty_spare(self, node: NodePlan, place: Place, tally: _Tally) -> None:
         """The copies on the spare node move to the node or to others, and the spare node leaves."""
-        if node.spare is None or not node.empties_spare or node.stands_in:
+        if node.spare is None or not node.empties_spare or node.has_temporary_master:
             return
         spare = self._state.places[node.spare]
         self._chooser.close(spare)

@@ -61,7 +61,7 @@ def spare_nodes(plan: Plan, rule_input: RuleInput) -> tuple[Node, ...]:
     nodes = {node.name: node for node in rule_input.cluster.nodes}
     found: dict[str, Node] = {}
     for planned in plan.nodes:
-        if planned.spare is not None and planned.spare not in found and not planned.stands_in:
+        if planned.spare is not None and planned.spare not in found and not planned.has_temporary_master:
             first = nodes[planned.name]
             roles = spare_roles(first, votes=needs_master(rule_input))
             found[planned.spare] = replace(first, id="", name=planned.spare, roles=roles, address="")

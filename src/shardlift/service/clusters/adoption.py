@@ -285,9 +285,9 @@ class Adoption:
         self, login: SshLogin, urls: Mapping[str, str], pids: Mapping[str, int]
     ) -> Mapping[str, EngineFound]:
         """Return how each node is installed on its host. Raises UsageError if Shardlift cannot upgrade a node."""
-        from shardlift.hosts.ssh.agents import ReachedHosts  # noqa: PLC0415  (slow to import)
+        from shardlift.hosts.ssh.agents import HostAgents  # noqa: PLC0415  (slow to import)
 
-        hosts = ReachedHosts(login, self._settings)
+        hosts = HostAgents(login, self._settings)
         try:
             found = await hosts.find_engines({name: (_address(url)[0], pids[name]) for name, url in urls.items()})
         finally:

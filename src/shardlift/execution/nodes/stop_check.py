@@ -14,7 +14,7 @@ from shardlift.text.printed import command, named
 from shardlift.text.readable import some
 
 
-async def danger(ctx: StepContext) -> StepFailedError | None:
+async def why_not_stop(ctx: StepContext) -> StepFailedError | None:
     """Return why the cluster cannot do without the node now, None if it can."""
     members = await ctx.engine.nodes()
     if away := await _away(ctx, members):
@@ -37,7 +37,7 @@ async def danger(ctx: StepContext) -> StepFailedError | None:
     return None
 
 
-async def stop_question(ctx: StepContext) -> RuleInput:
+async def rule_input_for_stop(ctx: StepContext) -> RuleInput:
     """Look at the cluster, and return what the rules need to say whether the node may stop now."""
     return replace(
         await ctx.rule_input(await ctx.engine.observe()),
@@ -70,7 +70,7 @@ async def _away(ctx: StepContext, members: tuple[NodeSeen, ...]) -> list[str]:
     """Return the other nodes that are not in the cluster, and the voting ones that do not answer."""
     others = [member for member in members if member.name not in ctx.away]
     wanted = {node.name for node in ctx.cluster.nodes}
-    if ctx.plan.spare is not None and ctx.plan.stands_in:
+    if ctx.plan.spare is not None and ctx.plan.has_temporary_master:
         wanted.add(ctx.plan.spare)
     away = wanted - {member.name for member in others} - ctx.away
     voters = [member.name for member in others if member.master_eligible]
