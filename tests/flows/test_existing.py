@@ -178,7 +178,7 @@ def check(shardlift, tmp_path: Path) -> Callable[[RestCluster], tuple[int, str, 
 
 
 def test_two_masters_are_too_few_and_a_single_node_needs_a_downtime(check) -> None:
-    refused = "books cannot go from opensearch:2.19.4 to opensearch:3.4.0 yet: fix 1 problem first."
+    refused = "books cannot go to OpenSearch 3.4.0 yet. Fix one thing first."
     for nodes, remedy in ((2, "remedy: add 1 master-eligible nodes"), (1, "remedy: take a snapshot, stop the engine")):
         code, verdict, answer = check(RestCluster(THREE[:nodes]))
         assert (code, verdict) == (3, refused)
@@ -187,7 +187,9 @@ def test_two_masters_are_too_few_and_a_single_node_needs_a_downtime(check) -> No
 
 def test_a_cluster_that_someone_upgraded_halfway_can_go_on(check) -> None:
     code, verdict, answer = check(RestCluster((Member("data-0", "3.4.0"), *THREE[1:])))
-    assert (code, verdict) == (0, "books is halfway to opensearch:3.4.0, and can go on now: 2 of 3 nodes to upgrade.")
+    assert (code, verdict) == (0, "books can go to OpenSearch 3.4.0, if you mind one thing on its hosts.")
+    assert "1. data-1, data-2: opensearch:3.4.0 does not start if these nodes keep their jvm.options" in answer
+    assert answer.count("It is halfway there: 2 of 3 nodes to upgrade.") == 2, "on the terminal and on the page"
     assert "<td>data-1</td>" in answer
     assert "<td>data-0</td>" not in answer
 
@@ -220,11 +222,11 @@ def test_another_rolling_restart_has_to_end_first(check) -> None:
     code, verdict, answer = check(RestCluster(missing, persistent=held))
     assert (code, verdict.partition(": ")[0]) == (3, "Someone seems to be restarting the nodes of books")
     assert "allocation.enable is 'primaries', and shard copies that wait for a missing node: 2" in verdict
-    assert answer.count("wait until all nodes are back") == 2, "on the terminal and on the page"
+    assert answer.count("Wait until all nodes are back") == 2, "on the terminal and on the page"
     code, verdict, _ = check(RestCluster(THREE, leaving=("data-1",)))
     assert (code, "registered for a shutdown: data-1" in verdict) == (3, True)
     for one_sign in (RestCluster(THREE, persistent=held), RestCluster(missing)):
-        assert "cannot go from" in check(one_sign)[1]
+        assert "cannot go to" in check(one_sign)[1]
 
 
 def test_missing_privileges_are_named_before_what_they_hide(check, shardlift) -> None:
@@ -232,7 +234,7 @@ def test_missing_privileges_are_named_before_what_they_hide(check, shardlift) ->
     assert (code, verdict) == (3, "Shardlift cannot judge books: the login lacks a privilege.")
     assert "not read: GET /_snapshot/_status: the login lacks the privilege cluster:x/_snapshot" in answer
     assert answer.count("`shardlift cluster role` prints") == 2
-    assert "can go from" in check(RestCluster(THREE, refused=("/_dangling",)))[1]
+    assert "can go to" in check(RestCluster(THREE, refused=("/_dangling",)))[1]
     with serving(RestCluster(THREE, refused=("/_cluster/state",))) as url:
         code, _, err = shardlift("check", url, "--to", "opensearch:3.4.0")
     assert (code, "lacks the privilege cluster:x/_cluster/state" in err, "cluster role" in err) == (1, True, True)

@@ -144,17 +144,18 @@ def test_check_reports_findings_and_ends_with_three_when_one_blocks(books):
     code, text, err = books("check", "books", "--to", " OpenSearch 3.4.0", "--backup-check")
     assert code == 3
     assert "remedy: run `shardlift snapshot create books`" in text
-    assert "a rule forbids it" in err
+    assert "books cannot go to OpenSearch 3.4.0 yet. Fix one thing first." in err
 
 
 def test_check_writes_its_report_for_a_known_cluster_too(books, tmp_path):
     page = tmp_path / "report.html"
     assert books("check", "books", *TO, "--report", str(page))[0] == 0
     text = page.read_text()
-    assert "<h1>books can go from opensearch:2.19.4 to opensearch:3.4.0 now.</h1>" in text
+    assert "<h1>books can go to OpenSearch 3.4.0 now.</h1>" in text
+    assert "<dt>Runs</dt><dd>opensearch:2.19.4</dd>" in text
     assert text.count("<td>books-ess-esn-") == 3, "the plan has all nodes"
     assert books("check", "books", *TO, "--backup-check", "--report", str(page))[0] == 3
-    assert "yet: fix 1 problem first.</h1>" in page.read_text()
+    assert "yet. Fix one thing first.</h1>" in page.read_text()
 
 
 @pytest.mark.parametrize("words", [("restart",), ("migrate", "--from", "zone-a", "--to", "b")])

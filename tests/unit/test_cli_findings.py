@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from shardlift.cli.commands.existing import verdict
 from shardlift.cli.display.output import print_findings
+from shardlift.model import Finding
+from shardlift.summary.of_check import verdict
+from tests.support.clusters.samples import IMAGE, make_cluster
 
 
 def found(rule: str, subject: str, remedy: str = "free the disk") -> dict[str, str]:
@@ -36,5 +38,5 @@ def test_a_few_keep_their_own_remedies(capsys) -> None:
 
 
 def test_the_verdict_counts_them_as_one_problem() -> None:
-    report = {"cluster": "logs", "running": ["a"], "target": "b", "nodes": 3, "upgraded": 0, "findings": MANY}
-    assert verdict(report | {"restarting": None, "refused": []})[0].endswith("fix 3 problems first.")
+    said = verdict(make_cluster("p1", IMAGE, "logs"), "go", [Finding(**one) for one in MANY], ()).sentence
+    assert said.endswith("Fix three things first")

@@ -62,7 +62,7 @@ def test_clusters_of_a_server_are_shown_as_those_of_the_home(home, monkeypatch, 
     with emulator(speed=2000) as css:
         monkeypatch.setenv("SHARDLIFT_TOKEN", css.token)
         assert run(["--url", css.url, "cluster", "list", "--json"]) == 0
-        assert json.loads(capsys.readouterr().out) == css.call("GET", "/api/v1/clusters")
+        assert json.loads(capsys.readouterr().out) == css.call("GET", "/api/v1/clusters?states=true")
         monkeypatch.setenv("SHARDLIFT_URL", css.url)
         assert run(["cluster", "list"]) == 0
         assert re.search(rf"{css.cluster_name} +opensearch:2.19.4 +3 +available +{css.cluster_id}", _out(capsys))

@@ -91,7 +91,10 @@ async def test_a_message_arrives_once_also_after_a_restart(fast_home: Path, rece
     assert signature == f"sha256={hmac.new(b'secret', body, hashlib.sha256).hexdigest()}"
     found = json.loads(body)
     assert (found["cluster"], found["task_id"], found["nodes_total"]) == (world.cluster.name, task.id, 3)
-    assert found["text"] == f"{world.cluster.name} waits for you: an operator to resume it."
+    assert found["text"] == (
+        f"{world.cluster.name} is paused before its first node is done, until you resume it."
+        " It waits for an operator to resume it."
+    )
 
 
 @pytest.mark.parametrize(

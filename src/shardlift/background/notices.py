@@ -24,11 +24,14 @@ from shardlift.config.reading import content_of, text_of
 from shardlift.config.settings import Settings
 from shardlift.errors import NotFoundError, ShardliftError
 from shardlift.model import Cluster, StepStatus, Task, TaskStatus, WaitKind
-from shardlift.model.wait import FOR_PEOPLE
 from shardlift.service.service import Service
 from shardlift.store.notices import NoticeRow, NoticeStore
+from shardlift.summary.data import Summary
+from shardlift.summary.phase import Phase, phase_of
+from shardlift.summary.summaries import of_task_alone
+from shardlift.summary.wording import joined
 from shardlift.system.tls import client_context
-from shardlift.text.printed import command, printable
+from shardlift.text.printed import command
 
 _LOOK_S = 15.0
 _STALLED = timedelta(minutes=30)
@@ -38,28 +41,24 @@ _TRY_FOR = timedelta(days=1)
 _KEPT = timedelta(days=90)
 _TIMEOUT_S = 20.0
 _ENDS = {"failed", "finished"}
-_SENTENCES = {
-    "started": "Shardlift has started to work on {cluster}: {done} of {total} nodes are done.",
-    "waits": "{cluster} waits for you: {reason}.",
-    "stalled": "Nothing has moved on {cluster} for half an hour, {done} of {total} nodes are done.",
-    "failed": "The task of {cluster} has failed: {reason}.",
-    "finished": "Shardlift has finished its work on {cluster}: {done} of {total} nodes are done.",
-}
+_FOR_PEOPLE = {Phase.APPROVAL: WaitKind.APPROVAL, Phase.BY_HAND: WaitKind.HOST, Phase.PAUSED: WaitKind.PAUSE}
+_MOVING = {Phase.RUNS, Phase.PAUSES, Phase.ENDS, Phase.UNREACHED}
+_OPENINGS = {"started": "Shardlift has started to work on {}.", "stalled": "Nothing has moved on {} for half an hour."}
 
 _log = structlog.get_logger(__name__)
 
 
 def events_of(task: Task, now: datetime) -> Iterator[tuple[str, str]]:
     """Yield what people should know about the task: the kind, and a name that is unique for the task."""
+    phase = phase_of(task)
     if task.status is TaskStatus.RUNNING:
-        waits = task.waits
-        if waits is None or waits.kind is not WaitKind.QUEUE:
+        if phase is not Phase.QUEUE:
             yield "started", "started"
-        if waits is not None and waits.kind in FOR_PEOPLE:
-            yield "waits", f"waits-{waits.kind}-{len(task.completed)}-{task.execute_times}"
-        elif _at_work(task) and now - task.moved_at >= _STALLED and (waits is None or waits.kind is WaitKind.OTHER):
+        if phase in _FOR_PEOPLE:
+            yield "waits", f"waits-{_FOR_PEOPLE[phase]}-{len(task.completed)}-{task.execute_times}"
+        elif phase in _MOVING and _at_work(task) and now - task.moved_at >= _STALLED:
             yield "stalled", f"stalled-{task.moved_at.timestamp():.0f}"
-    elif task.status is TaskStatus.FAILED and not task.aborting:
+    elif phase is Phase.FAILED:
         yield "failed", f"failed-{task.execute_times}"
     else:
         yield "finished", "finished"
@@ -71,16 +70,9 @@ def _at_work(task: Task) -> bool:
     return not rows or any(row.status is StepStatus.RUNNING for row in rows)
 
 
-def message(kind: str, task: Task, cluster: Cluster) -> dict[str, Any]:
+def message(kind: str, task: Task, cluster: Cluster, summary: Summary) -> dict[str, Any]:
     """Return the content of a message. Receivers can rely on all fields but `text`."""
-    waits = task.waits
-    reason = (task.fail_message or "unknown cause") if kind == "failed" else (waits.reason if waits else "")
-    names = {
-        "cluster": cluster.name,
-        "done": len(task.completed),
-        "total": len(task.total),
-        "reason": printable(reason.rstrip(".")),
-    }
+    said = (_OPENINGS.get(kind, "").format(cluster.name), f"{summary.sentence}.", summary.detail, *summary.commands)
     return {
         "event": kind,
         "cluster": cluster.name,
@@ -89,7 +81,7 @@ def message(kind: str, task: Task, cluster: Cluster) -> dict[str, Any]:
         "status": str(task.status),
         "nodes_completed": len(task.completed),
         "nodes_total": len(task.total),
-        "text": _SENTENCES[kind].format_map(names),
+        "text": str(joined(said)),
     }
 
 
@@ -131,13 +123,12 @@ class Notices:
         known = await self._store.known([task.id for task in fresh])
         news = [(task, *one) for task in fresh for one in events_of(task, now) if (task.id, one[1]) not in known]
         clusters = {one.id: one for one in (await self._service.clusters()).items} if news else {}
-        rows = [
-            NoticeRow(task.id, event, channel, message(kind, task, clusters[task.cluster_id]), now, next_at=now)
-            for task, kind, event in news
-            if task.cluster_id in clusters
-            for channel in self.channels
-            if channel != "traces" or kind in _ENDS
-        ]
+        rows = []
+        for task, kind, event in news:
+            if (cluster := clusters.get(task.cluster_id)) is not None:
+                content = message(kind, task, cluster, await of_task_alone(self._service, cluster, task))
+                channels = (one for one in self.channels if one != "traces" or kind in _ENDS)
+                rows += [NoticeRow(task.id, event, one, content, now, next_at=now) for one in channels]
         if rows:
             await self._store.add(rows)
             await self._store.forget(now - _KEPT)

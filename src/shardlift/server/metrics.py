@@ -13,22 +13,24 @@ from starlette.responses import Response
 
 from shardlift import __version__
 from shardlift.access.rights import Level
-from shardlift.model import StepStatus, Task, TaskStatus, WaitKind, open_at
+from shardlift.model import StepStatus, Task, TaskStatus, open_at
 from shardlift.planning.estimates.eta import eta
 from shardlift.server.auth.callers import Caller, authenticate
 from shardlift.service.service import Service
 from shardlift.store.journal import held_settings
+from shardlift.summary.phase import Phase, phase_of
 
 router = APIRouter()
 
 _TYPE = "text/plain; version=0.0.4; charset=utf-8"
 _STATES = {
-    WaitKind.APPROVAL: "waits_for_approval",
-    WaitKind.HOST: "waits_for_person",
-    WaitKind.PAUSE: "paused",
-    WaitKind.GATES: "waits_for_gates",
-    WaitKind.WINDOW: "waits_for_window",
-    WaitKind.QUEUE: "waits_for_turn",
+    Phase.PREPARES: "prepares",
+    Phase.APPROVAL: "waits_for_approval",
+    Phase.BY_HAND: "waits_for_person",
+    Phase.PAUSED: "paused",
+    Phase.LIMITS: "waits_for_gates",
+    Phase.WINDOW: "waits_for_window",
+    Phase.QUEUE: "waits_for_turn",
 }
 
 
@@ -72,12 +74,10 @@ class _Families(Collector):
 
 def task_state(task: Task) -> str:
     """Return the state of a task as a label."""
-    if task.status is TaskStatus.FAILED and task.aborting:
+    phase = phase_of(task)
+    if phase is Phase.STOPPED and task.status is TaskStatus.FAILED:
         return "aborted"  # nobody has to repair it
-    if task.status is not TaskStatus.RUNNING:
-        return str(task.status).lower()
-    waits = task.waits
-    return _STATES.get(waits.kind, "running") if waits is not None else "running"
+    return _STATES.get(phase, str(task.status).lower())
 
 
 def _gauge(name: str, text: str, *labels: str) -> GaugeMetricFamily:

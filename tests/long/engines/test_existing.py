@@ -39,8 +39,8 @@ def test_the_verdict_on_a_secured_cluster_with_the_smallest_role(
         assert (report["cluster"], report["running"], report["nodes"]) == ("books", [reference], 3)
         assert report["indices"] == len(cluster.call("GET", "/_cat/indices?format=json&expand_wildcards=all").json())
         assert report["target"].startswith(target)
-        assert "books can go from" in page.read_text()
-        assert "books can go from" in shardlift(*words)[1]
+        assert "books can go to" in page.read_text()
+        assert "books can go to" in shardlift(*words)[1]
         code, refused, _ = shardlift(*words, "--backup-check", "--json")
         assert (code, ("indices_backed_up", "block") in _found(refused)) == (3, True)
         _removed_settings(shardlift, cluster, words, reference)

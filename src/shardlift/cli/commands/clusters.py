@@ -17,16 +17,19 @@ from shardlift.cli.connection.session import client_of
 from shardlift.cli.display.operations import finished
 from shardlift.cli.display.output import AsJson, print_fields, print_json, print_table, say
 from shardlift.cli.display.questions import at_terminal, confirm_name
+from shardlift.cli.display.summary import print_summary
 from shardlift.cli.options.common import ROLES, ClusterRef
 from shardlift.cli.options.simulation import Data, Indices, Replicas, Speed, simulation_of
 from shardlift.errors import BusyError, NotFoundError, ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
-from shardlift.model import ClusterStatus, EngineKind, InstanceType, Strategy
+from shardlift.model import EngineKind, InstanceType, Strategy
 from shardlift.model.values import listed
 from shardlift.text.printed import command
 from shardlift.text.readable import moment
 
 app = typer.Typer(no_args_is_help=True)
+
+_LIST_PAGE = 1000
 
 Project = Annotated[str | None, typer.Option(help="Project, by name or id; by default the profile's.")]
 
@@ -104,20 +107,25 @@ def role(
 
 @app.command("list")
 def list_(context: typer.Context, project: Project = None, as_json: AsJson = False) -> None:
-    """List all clusters, or with --project those of one project."""
-    clusters = client_of(context).all("clusters", project=project)
+    """List all clusters, the most urgent first, or with --project those of one project."""
+    # The server waits a moment for silent clusters, once for each page.
+    clusters = client_of(context).all("clusters", page_size=_LIST_PAGE, project=project, states=True)
     if as_json:
         print_json({"total": len(clusters), "clusters": clusters})
         return
+    clusters.sort(key=lambda one: (_now(one)["urgency"], one["name"]))
+    twins = len({one["name"] for one in clusters}) < len(clusters)  # in several projects: only the id tells them apart
     rows = [
-        (one["name"], f"{one['engine']}:{one['version']}", len(one["nodes"]), _status(one), one["cluster_id"])
+        (one["name"], *[one["cluster_id"]] * twins, f"{one['engine']}:{one['version']}", len(one["nodes"]),
+         _now(one)["text"])
         for one in clusters
-    ]
-    print_table(
-        ["NAME", "VERSION", "NODES", "STATUS", "ID"], rows, empty="no cluster yet; `shardlift cluster create` makes one"
-    )
-    for cluster in clusters:
-        _say_what_to_do(cluster)
+    ]  # fmt: skip
+    columns = ["NAME", *["ID"] * twins, "VERSION", "NODES", "NOW"]
+    print_table(columns, rows, empty="no cluster yet; `shardlift cluster create` makes one")
+
+
+def _now(cluster: Document) -> Document:
+    return cluster.get("now") or {"urgency": 0, "text": None}  # an older server does not say it
 
 
 @app.command("show")
@@ -197,7 +205,6 @@ def _show(client: Client, cluster: Document, *, as_json: bool) -> None:
         "name": cluster["name"],
         "id": cluster["cluster_id"],
         "project": projects.get(cluster["project_id"], cluster["project_id"]),
-        "status": _status(cluster),
         "version": f"{cluster['engine']}:{cluster['version']}",
         "image": images.get(cluster["image_id"], cluster["image_id"]),
         "driver": cluster["driver"],
@@ -210,6 +217,7 @@ def _show(client: Client, cluster: Document, *, as_json: bool) -> None:
         "traffic hook": hook,
         "created": moment(cluster["created_at"]),
     }
+    print_summary(cluster.get("summary"), facts=True, but=command("shardlift cluster show {}", cluster["name"]))
     print_fields(always | {name: value for name, value in sometimes.items() if value})
     rows = [
         (node["name"], node["url"], node["zone"], ",".join(node["roles"]) or "default", node["version"] or "no answer",
@@ -217,25 +225,3 @@ def _show(client: Client, cluster: Document, *, as_json: bool) -> None:
         for node in (*cluster["nodes"], *spares)
     ]  # fmt: skip
     print_table(["NODE", "URL", "ZONE", "ROLES", "VERSION", "PID"], rows, empty="this cluster has no nodes")
-    _say_what_to_do(cluster)
-
-
-def _status(cluster: Document) -> str:
-    if cluster["status"] == ClusterStatus.AVAILABLE:
-        return f"available, {cluster['busy_with']}" if cluster["busy_with"] else "available"
-    return "creating" if cluster["status"] == ClusterStatus.CREATING else "deleting"
-
-
-def _say_what_to_do(cluster: Document) -> None:
-    """Explain how to continue with a cluster whose creation or deletion has not finished."""
-    if cluster["status"] == ClusterStatus.AVAILABLE:
-        return
-    name = cluster["name"]
-    delete_it = f"`{command('shardlift cluster delete {}', name)}`"
-    if cluster["status"] == ClusterStatus.CREATING:
-        say(
-            f"{name} is not complete. If its `cluster create` no longer runs, repeat that command to continue,"
-            f" or remove the cluster with {delete_it}"
-        )
-    else:
-        say(f"{name} is partly deleted. If its `cluster delete` no longer runs, {delete_it} completes the deletion")

@@ -9,35 +9,12 @@ import shardlift
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.display.forecast import print_forecast
 from shardlift.cli.display.output import print_findings, say, stdout
+from shardlift.cli.display.summary import print_summary, verdict_of
 from shardlift.errors import UsageError
 from shardlift.text.printed import printable
-from shardlift.text.readable import duration, folded, size
+from shardlift.text.readable import duration, size
 
 _NAMES_MAX = 5
-
-
-def verdict(report: Document) -> tuple[str, str | None]:
-    """Return the result in one sentence, and what to do if no finding says it."""
-    name, running, wanted = report["cluster"], " and ".join(report["running"]), report["target"]
-    blocking = sum(finding["severity"] == "block" for finding in folded(report["findings"]))
-    if report["upgraded"] == report["nodes"]:
-        return f"All nodes of {name} run {wanted} already.", None
-    if report["restarting"] is not None:
-        remedy = "wait until all nodes are back and shard allocation is on, then check again"
-        said = f"Someone seems to be restarting the nodes of {name}: {report['restarting']}."
-        return said, f"{remedy}; if nobody restarts nodes, fix what follows"
-    if blocking and report["refused"]:
-        return (
-            f"Shardlift cannot judge {name}: the login lacks a privilege.",
-            "give the login the role that `shardlift cluster role` prints, then check again",
-        )
-    if blocking:
-        problems = f"{blocking} problem{'s' if blocking > 1 else ''}"
-        return f"{name} cannot go from {running} to {wanted} yet: fix {problems} first.", None
-    if report["upgraded"]:
-        left = report["nodes"] - report["upgraded"]
-        return f"{name} is halfway to {wanted}, and can go on now: {left} of {report['nodes']} nodes to upgrade.", None
-    return f"{name} can go from {running} to {wanted} now.", None
 
 
 def of_known(client: Client, ref: str, found: Document, path: Document | None) -> Document:
@@ -48,8 +25,7 @@ def of_known(client: Client, ref: str, found: Document, path: Document | None) -
         "running": [f"{cluster['engine']}:{cluster['version']}"],
         "target": client.get("images", found["image_id"])["reference"],
         "nodes": len(cluster["nodes"]),
-        "upgraded": sum(node["image_id"] == found["image_id"] for node in cluster["nodes"]),
-        "restarting": None,
+        "summary": (path or found).get("summary"),
         "refused": [],
         "path": path,
     }
@@ -78,6 +54,7 @@ def facts(report: Document) -> dict[str, str]:
     found = {"cluster": f"{report['nodes']} nodes"}
     if "indices" in report:
         found["cluster"] += f", {report['indices']} indices, {report['shards']} shard copies"
+    found["runs"] = " and ".join(report["running"])
     if report.get("duration_low_s") is not None:
         found["duration"] = f"{duration(report['duration_low_s'])} to {duration(report['duration_high_s'])}"
     if report["forecast"] is not None:
@@ -92,23 +69,21 @@ def facts(report: Document) -> dict[str, str]:
 def print_verdict(report: Document) -> None:
     """Print the verdict, then what to fix, what to know, the plan, its cost, and the verdict again."""
     console = stdout()
-    sentence, remedy = verdict(report)
-    console.print(printable(sentence), style="bold", markup=False)
-    if remedy is not None:
-        console.print(f"  remedy: {remedy}", markup=False)
+    print_summary(report.get("summary"), steps=report["ok"])  # what blocks has its own heading
     for refusal in report["refused"]:
-        console.print(f"  not read: {printable(refusal)}", markup=False)
+        console.print(f"not read: {printable(refusal)}", markup=False)
     for severity, title in (("block", "Fix first"), ("warn", "Good to know")):
         found = [finding for finding in report["findings"] if finding["severity"] == severity]
         if found:
-            console.print(f"\n{title}:", markup=False)
+            console.print(f"{title}:", markup=False)
             print_findings(found)
+            console.print()
     if report["forecast"] is not None:
-        console.print("\nPlan:", markup=False)
+        console.print("Plan:", markup=False)
         print_forecast(report["forecast"], report["plan"])
     for name, value in facts(report).items():
         console.print(printable(f"{name}: {value}"), markup=False)
-    say(f"{sentence} Shardlift has only read from the cluster, and stored nothing")
+    say(f"{verdict_of(report)} Shardlift has only read from the cluster, and stored nothing")
 
 
 def write_report(report: Document, file: Path) -> None:
@@ -119,11 +94,10 @@ def write_report(report: Document, file: Path) -> None:
         loader=PackageLoader("shardlift.cli"), autoescape=True, undefined=StrictUndefined, trim_blocks=True,
         finalize=printable,
     )  # fmt: skip
-    sentence, remedy = verdict(report)
     text = pages.get_template("report.html").render(
         report=report,
-        verdict=sentence,
-        remedy=remedy,
+        verdict=verdict_of(report),
+        detail=(report.get("summary") or {}).get("detail"),
         facts=facts(report),
         size=size,
         at=f"{datetime.now(UTC):%Y-%m-%d %H:%M} UTC",

@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from shardlift.cli.commands.tasks import Watch, begin_or_watch
-from shardlift.cli.commands.upgrades import print_report
+from shardlift.cli.commands.upgrades import print_report, say_verdict
 from shardlift.cli.connection.session import client_of, session_of
 from shardlift.cli.display.activities import post_watched
 from shardlift.cli.display.output import AsJson, print_json, say
@@ -134,6 +134,7 @@ def _begin(
             print_json(report)
         else:
             print_report(client, {**report, "move": move})
+            say_verdict(report)
         raise typer.Exit(RefusedError.exit_code if report["plan"] is None else 0)
     say(f"checking {ref} ...")
     task = post_watched(client, ref, move, body=body)

@@ -12,6 +12,7 @@ from shardlift.cli.connection.session import HERE, Session, client_of, next_step
 from shardlift.cli.display.interruption import what_is_left, working
 from shardlift.cli.display.output import AsJson, print_fields, print_json, print_table, say
 from shardlift.cli.display.progress import eta_words, follow, state, task_view, took
+from shardlift.cli.display.summary import print_summary
 from shardlift.cli.options.common import ClusterRef, Gate, Window, gates_of, windows_of
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.model import StepStatus, TaskStatus, UpgradePathStatus, commands_for
@@ -61,7 +62,7 @@ def list_(
 def show(context: typer.Context, task: TaskId, as_json: AsJson = False) -> None:
     """Show a task with the sub-steps of its newest nodes."""
     client = client_of(context)
-    found = client.get("tasks", task)
+    found = client.get("tasks", task, summary=True)
     print_task(client, found, as_json=as_json)
     _say_who_works(session_of(context), found)
 
@@ -194,6 +195,7 @@ def print_task(client: Client, task: Document, *, as_json: bool) -> None:
     with suppress(NotFoundError):
         cluster = client.get("clusters", cluster, states=False)["name"]
     images = {image["image_id"]: image_name(image) for image in client.get("images")["images"]}
+    print_summary(task.get("summary"))
     print_fields(task_fields(task, cluster, images.get(task["image_id"], task["image_id"])))
     begun = [row for row in task["steps"] if row["status"] != StepStatus.WAITING]
     done = [node for node in dict.fromkeys(row["node"] for row in begun) if node not in task["current_nodes"]]

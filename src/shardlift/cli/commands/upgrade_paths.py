@@ -17,10 +17,8 @@ from shardlift.cli.display.progress import follow, task_view
 from shardlift.cli.display.questions import at_terminal
 from shardlift.cli.options.common import ClusterRef
 from shardlift.errors import RefusedError
-from shardlift.model import EngineKind, Finding, TaskStatus, UpgradePathStatus, Version
-from shardlift.model.values.releases import release
+from shardlift.model import Finding, TaskStatus, UpgradePathStatus
 from shardlift.model.wait import FOR_PEOPLE
-from shardlift.planning.paths.versions import hop_allowed
 from shardlift.text.printed import command
 from shardlift.text.readable import folded, moment, size, some
 
@@ -67,20 +65,16 @@ def abort(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
 
 def upgrade_path_or_none(client: Client, ref: str, body: Document) -> Document | None:
     """Return the upgrade path to offer. None if one upgrade is enough, or if no upgrade path leads to the target."""
-    if not body["via"]:
-        cluster = client.get("clusters", ref, states=False)
-        image = client.get("images", release(body["image"], cluster["engine"]))
-        kind, version = EngineKind(image["engine"]), Version.parse(image["version"])
-        refusal = hop_allowed(EngineKind(cluster["engine"]), Version.parse(cluster["version"]), kind, version)
-        if refusal is None or cluster["image_id"] == image["image_id"]:
-            return None
+    if not body["via"] and client.get("clusters", ref, states=False, to=body["image"]).get("hops") == 1:
+        return None
     say(f"looking for an upgrade path to {body['image']} ...")
     try:
-        return client.post("clusters", ref, "route", "checks", body=body)
+        path = client.post("clusters", ref, "route", "checks", body=body)
     except RefusedError:
         if body["via"]:
             raise
         return None
+    return path if body["via"] or len(path["hops"]) > 1 else None  # an older server has not said `hops`
 
 
 def upgrade_by_path(

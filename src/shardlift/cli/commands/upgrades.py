@@ -23,6 +23,7 @@ from shardlift.cli.display.activities import post_watched
 from shardlift.cli.display.forecast import print_forecast
 from shardlift.cli.display.operations import pull_for
 from shardlift.cli.display.output import AsJson, print_fields, print_findings, print_json, say
+from shardlift.cli.display.summary import verdict_of
 from shardlift.cli.options.common import ByHand, ClusterRef, Gate, HostCommand, Window, policy_body
 from shardlift.cli.options.completion import cluster_names
 from shardlift.cli.options.login import (
@@ -125,6 +126,8 @@ def check(
         print_report(client, found)
         if path is not None:
             print_upgrade_path_report(path)
+            say("this needs an upgrade path, which `shardlift upgrade` offers")
+        say_verdict(path or found)
     if report is not None:
         write_report(of_known(client, cluster, found, path), report)
     if found["plan"] is None:
@@ -219,9 +222,8 @@ def print_report(client: Client, report: Document) -> None:
     about |= {"read first": report["read_first"]} if report["read_first"] else {}
     if about:
         print_fields(about)
-    if report["plan"] is None:
-        say("a rule forbids it: see the findings marked `block`")
-        return
-    if report["forecast"] is None:
-        say("the plan is empty, because all nodes run the target already")
-    say("no rule forbids it; nothing was changed")
+
+
+def say_verdict(report: Document) -> None:
+    """End a check with its verdict."""
+    say(f"{verdict_of(report)} {(report.get('summary') or {}).get('detail', '')}".strip())

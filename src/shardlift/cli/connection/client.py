@@ -83,11 +83,11 @@ class Client:
     def delete(self, *path: str, **query: object) -> Document:
         return self._send("DELETE", path, query, None)
 
-    def all(self, *path: str, **query: object) -> list[Document]:
+    def all(self, *path: str, page_size: int = _PAGE, **query: object) -> list[Document]:
         """Return all items of a list that the server answers page by page. The last word of the path is their name."""
         items: list[Document] = []
         while True:  # ends with the last page
-            page = self.get(*path, **query, start=len(items) + 1, limit=_PAGE)
+            page = self.get(*path, **query, start=len(items) + 1, limit=page_size)
             found, total = page.get(path[-1]), page.get("total")
             if not isinstance(found, list) or not isinstance(total, int):
                 raise self._unknown(f"a document without {path[-1]}")

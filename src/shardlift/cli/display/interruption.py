@@ -10,9 +10,9 @@ from shardlift.cli.connection.session import Session
 from shardlift.cli.display.output import say
 from shardlift.cli.display.progress import changes, task_view
 from shardlift.errors import ShardliftError
-from shardlift.model import StepStatus, SubStep, TaskStatus
-from shardlift.model.sub_step import STOPPING
+from shardlift.model import StepStatus, TaskStatus
 from shardlift.model.wait import FOR_PEOPLE
+from shardlift.summary.phase import Absence
 from shardlift.text.readable import some
 
 
@@ -68,21 +68,8 @@ def _away(task: Document) -> list[str]:
     """Return the nodes that the task has stopped, and will bring back without a person."""
     if task["status"] != TaskStatus.RUNNING or (task["waits"] and task["waits"]["kind"] in FOR_PEOPLE):
         return []
-    stopped = (
-        row["node"]
-        for row in task["steps"]
-        if row["order"] == SubStep.NODE_SHUTDOWN
-        and (row["status"] == StepStatus.SUCCESS or STOPPING in row["progress"])
-    )
-    back = _done(task, SubStep.CLUSTER_REJOIN)
-    return [name for name in stopped if name not in back]
+    return [name for name, why in task["away_nodes"].items() if why in {Absence.STOPPED, Absence.JOINING}]
 
 
 def _may_be_down(task: Document) -> list[str]:
-    stops = (row for row in task["steps"] if row["order"] == SubStep.NODE_SHUTDOWN)
-    started = _done(task, SubStep.NODE_START)
-    return [row["node"] for row in stops if row["status"] != StepStatus.WAITING and row["node"] not in started]
-
-
-def _done(task: Document, step: SubStep) -> set[str]:
-    return {row["node"] for row in task["steps"] if row["order"] == step and row["status"] == StepStatus.SUCCESS}
+    return [name for name, why in task["away_nodes"].items() if why != Absence.JOINING]

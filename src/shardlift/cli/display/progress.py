@@ -5,7 +5,7 @@ A terminal shows a live table. Everything else gets one line per change.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from itertools import zip_longest
@@ -19,12 +19,19 @@ from rich.text import Text
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.display.output import stderr
 from shardlift.model import StepStatus, TaskStatus, Wait
+from shardlift.summary.phase import Phase
 from shardlift.text.printed import printable
 from shardlift.text.readable import duration, size
 
 _WAIT_S = 10
 # The server needs time for each node to compute an ETA, and does the upgrade with the same thread.
 _REST_PER_NODE_S, _REST_MAX_S = 0.002, 2.0
+_PHASES: Mapping[str, str] = {
+    Phase.PREPARES: "RUNNING, prepares the hosts",
+    Phase.PAUSES: "RUNNING, pauses before the next node",
+    Phase.PAUSED: "PAUSED",
+    Phase.ENDS: "ABORTING",
+}
 _STYLES = {
     StepStatus.WAITING: "dim",
     StepStatus.RUNNING: "bold yellow",
@@ -164,14 +171,8 @@ def eta_words(task: Document) -> str | None:
 
 
 def state(task: Document) -> str:
-    """Return the task's status, and what people have asked of it since."""
-    if task["status"] != TaskStatus.RUNNING:
-        return str(task["status"])
-    if task["aborting"]:
-        return "ABORTING"
-    if task["paused"]:
-        return "PAUSED" if task["at_rest"] else "RUNNING, pauses before the next node"
-    return str(task["status"])
+    """Return the task's status, with the phases that it does not show."""
+    return _PHASES.get(task.get("phase", ""), str(task["status"]))
 
 
 def between_nodes(task: Document) -> str:

@@ -17,7 +17,9 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster, OwnedCluster, Owner, one_project
 from shardlift.server.native.schemas import CheckAnswer, ClusterDocument, Document, ImageRef
+from shardlift.server.native.summaries import with_verdict
 from shardlift.service.clusters.existing import ExistingReport, check_existing, restart_under_way
+from shardlift.summary.of_check import existing_verdict
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 
@@ -196,7 +198,7 @@ async def check_existing_cluster(caller: Owner) -> ExistingAnswer:
         batch_size=body.batch_size,
         backup_check=body.backup_check,
     )
-    return ExistingAnswer.about(report)
+    return with_verdict(ExistingAnswer.about(report), existing_verdict(report))
 
 
 @router.post("/adoptions", summary="Adopts an existing cluster", openapi_extra=body_of(AdoptBody))

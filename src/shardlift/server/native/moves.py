@@ -17,6 +17,8 @@ from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster, require_owner
 from shardlift.server.native.policies import asked_policy
 from shardlift.server.native.schemas import CheckAnswer, PolicyBody, TaskDocument
+from shardlift.server.native.summaries import with_verdict
+from shardlift.summary import summaries
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}", tags=["native"])
 
@@ -142,4 +144,6 @@ async def _begin(found: Located, request: Move) -> TaskDocument:
 
 
 async def _check(found: Located, request: Move) -> CheckAnswer:
-    return CheckAnswer.model_validate(await found.service.check_move(request, found.scope))
+    report = await found.service.check_move(request, found.scope)
+    verdict = await summaries.of_move_check(found.service, found.cluster, request, report)
+    return with_verdict(CheckAnswer.model_validate(report), verdict)

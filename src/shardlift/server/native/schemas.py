@@ -34,6 +34,8 @@ from shardlift.releases.dates import released
 from shardlift.releases.plain import plain_release
 from shardlift.server.css.schemas import IMAGE_REF, ErrorBody, Truth
 from shardlift.service.tasks.policies import policy_of
+from shardlift.summary.data import ActionKind, State
+from shardlift.summary.phase import Phase, away_nodes, phase_of
 
 
 def iso_time(at: datetime | None) -> str | None:
@@ -261,6 +263,59 @@ class TrafficHookDocument(Document):
     leftovers: Literal["fail", "go-on"] = Field(description="What the task does if requests are still in flight")
 
 
+StateName = Annotated[
+    str,
+    BeforeValidator(lambda state: state.name.lower() if isinstance(state, State) else state),
+    Field(description=f"The most urgent first: {', '.join(state.name.lower() for state in State)}"),
+]
+_PHASES = f"Where Shardlift's work is: {', '.join(Phase)}"
+
+
+class OfferDocument(Document):
+    """Something that an operator can request from Shardlift."""
+
+    kind: Text = Field(description=f"One of {', '.join(ActionKind)}")
+    label: Text = Field(description="Its name for people")
+    command: Text = Field(description="The command that does it; empty if only the page can")
+    main: bool = Field(description="Whether it is the next step")
+
+
+class NextStepDocument(Document):
+    title: Text = Field(description="What an operator must do")
+    text: Text = Field(description="More about it; may be empty")
+    command: Text = Field(description="A command or a request to copy; may be empty")
+    actions: list[OfferDocument] = Field(description="What Shardlift can do for it")
+
+
+class FactDocument(Document):
+    label: Text = Field(description="The question", examples=["Are users affected?"])
+    answer: Text = Field(description="Its answer")
+    why: Text = Field(description="The reason; may be empty")
+
+
+class SummaryDocument(Document):
+    """How a cluster, a task or a check stands. Its texts are plain, are for people, and may change."""
+
+    state: StateName
+    sentence: Text = Field(description="The result in one sentence, without its full stop")
+    detail: Text = Field(description="Further sentences; may be empty")
+    facts: list[FactDocument] = Field(description="What people ask first")
+    commands: list[Text] = Field(description="What an operator must run on a host now")
+    steps: list[NextStepDocument] = Field(description="What an operator must do, in order")
+    actions: list[OfferDocument] = Field(description="What an operator can request besides")
+
+
+class NowDocument(Document):
+    """A cluster in one line of a list."""
+
+    state: StateName
+    urgency: int = Field(description="Its place in a list: the lower, the earlier")
+    phase: Text = Field(description=_PHASES)
+    text: Text = Field(description="The line for people")
+    away_nodes: list[str] = Field(description="Nodes that a running task has taken out of the cluster")
+    down_nodes: list[str] = Field(description="Nodes that the cluster misses, although no task has them in work")
+
+
 class ClusterDocument(Document):
     """A cluster."""
 
@@ -285,6 +340,11 @@ class ClusterDocument(Document):
         default=None,
         description="Spare nodes and temporary masters; null in lists",
     )
+    now: NowDocument | None = Field(default=None, description="How it stands, in one line; null without `states`")
+    summary: SummaryDocument | None = Field(
+        default=None, description="How it stands; null in lists and without `states`"
+    )
+    hops: int | None = Field(default=None, description="How many upgrades lead to the image `to`; null without it")
 
     @classmethod
     def of(
@@ -480,6 +540,7 @@ class CheckAnswer(Document):
     read_first: str | None = Field(
         default=None, description="The vendor's page about the new major version; null for none"
     )
+    summary: SummaryDocument | None = Field(default=None, description="The verdict")
 
 
 class PolicyDocument(Document):
@@ -546,6 +607,12 @@ class TaskHead(Document):
     current_nodes: list[str] = Field(
         validation_alias="current", description="Nodes being worked on, or where it failed"
     )
+    phase: str = Field(default="", description=_PHASES)
+    away_nodes: dict[str, str] = Field(
+        default={},
+        description="Nodes that it has not brought back yet: repair (down before the task), "
+        "due (may still run), stopped or joining",
+    )
     bytes_moved: int = Field(description="Shard data sent between nodes so far")
     eta_s: int | None = Field(default=None, description="ETA: seconds of work left, by the speed so far; null at first")
     eta_low_s: int | None = Field(default=None, description="Lower end of the range that holds four times out of five")
@@ -565,6 +632,7 @@ class TaskHead(Document):
     def of(cls, task: Task, now: datetime) -> Self:
         """Return the task with the ETA that it has at `now`."""
         made, left = cls.model_validate(task), eta(task, now)
+        made.phase, made.away_nodes = str(phase_of(task)), {name: str(why) for name, why in away_nodes(task).items()}
         if left is not None:
             made.eta_s, made.eta_low_s, made.eta_high_s = (
                 round(left.left_s),
@@ -582,6 +650,7 @@ class TaskDocument(TaskHead):
         description="Names of the nodes, batch by batch, in plan order",
     )
     steps: list[StepDocument] = Field(description="13 sub-steps of each node, in plan order")
+    summary: SummaryDocument | None = Field(default=None, description="How it stands; null unless the call asks for it")
 
     @classmethod
     def since(cls, task: Task, revision: int, now: datetime) -> Self:
@@ -697,6 +766,7 @@ class UpgradePathReportDocument(Document):
         validation_alias="blocking", description="Whether it could begin now"
     )
     hops: list[HopReportDocument] = Field(description="In order")
+    summary: SummaryDocument | None = Field(default=None, description="The verdict")
 
 
 class HopDocument(Document):

@@ -10,7 +10,7 @@ from fastapi import APIRouter, Query, Request
 from pydantic import Field
 
 from shardlift.hosts.kinds import kind_of
-from shardlift.model import Task, TaskKind
+from shardlift.model import Cluster, ClusterStatus, Task, TaskKind
 from shardlift.model.requests import PolicyChange, UpgradeRequest
 from shardlift.server.auth.callers import Caller, Located
 from shardlift.server.bodies import native_parsed
@@ -27,6 +27,7 @@ from shardlift.server.native.schemas import (
     ClusterPage,
     ImageDocument,
     ImagePage,
+    ImageRef,
     ListedTask,
     PolicyChangeBody,
     RunbookAnswer,
@@ -34,33 +35,61 @@ from shardlift.server.native.schemas import (
     TaskPage,
     UpgradeBody,
 )
+from shardlift.server.native.summaries import now_of, summary_of_cluster, summary_of_task, with_verdict
 from shardlift.server.waiting import unless_gone, waiting_of
+from shardlift.service.service import Service
+from shardlift.summary import standings, summaries
 from shardlift.watching.database_changes import SignedOutError
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
+
+_FRESH_S = 1.0
 
 Revision = Annotated[int, Field(ge=0)]
 Wait = Annotated[int, Field(ge=0, le=60)]
 
 
 @router.get("/clusters", summary="The project's clusters")
-async def list_clusters(caller: SignedIn, start: Start = 1, limit: Limit = 100) -> ClusterPage:
-    """Without the state of the nodes, which `GET /api/v1/clusters/{cluster}` has."""
+async def list_clusters(
+    caller: SignedIn,
+    start: Start = 1,
+    limit: Limit = 100,
+    *,
+    states: Annotated[bool, Query(description="Whether to ask the clusters, for `now`")] = False,
+) -> ClusterPage:
+    """Without the state of the nodes, which `GET /api/v1/clusters/{cluster}` has.
+
+    With `states`, the server asks all clusters at once. The state of one that needs more than two seconds is unknown.
+    """
     page = await caller.service.clusters(caller.scope, start=start, limit=limit)
-    return ClusterPage(total=page.total, clusters=[ClusterDocument.of(cluster) for cluster in page.items])
+    made = [ClusterDocument.of(cluster) for cluster in page.items]
+    if states:
+        for one, standing in zip(made, await standings.of_clusters(caller.service, page.items, _FRESH_S), strict=True):
+            one.now = now_of(standing)
+    return ClusterPage(total=page.total, clusters=made)
 
 
 @router.get("/clusters/{cluster}", summary="A cluster and the state of its nodes")
 async def show_cluster(
     found: OfCluster,
     states: Annotated[bool, Query(description="Whether to ask the nodes; false for a quick answer")] = True,
+    to: Annotated[ImageRef | None, Query(description="An image, to learn whether it needs an upgrade path")] = None,
 ) -> ClusterDocument:
     """Each node has its process and the version that it reports. Spare nodes are there too."""
-    if not states:
-        return ClusterDocument.of(found.cluster)
-    spares = await found.service.store.spares(found.cluster.id)
-    seen = await found.service.node_states(found.cluster, spares)
-    return ClusterDocument.of(found.cluster, seen, spares)
+    service, cluster = found.service, found.cluster
+    made = await _with_states(service, cluster) if states else ClusterDocument.of(cluster)
+    made.hops = None if to is None else standings.hops_to(service, cluster, to)
+    return made
+
+
+async def _with_states(service: Service, cluster: Cluster) -> ClusterDocument:
+    spares = await service.store.spares(cluster.id)
+    if cluster.status is ClusterStatus.AVAILABLE:  # it answers meanwhile, so a silent cluster costs its time only once
+        await service.monitor.read(cluster, fresh_s=0, patience_s=0)
+    made = ClusterDocument.of(cluster, await service.node_states(cluster, spares), spares)
+    standing = await standings.of_cluster(service, cluster)
+    made.now, made.summary = now_of(standing), await summary_of_cluster(service, standing)
+    return made
 
 
 @router.get("/clusters/{cluster}/activities", summary="What the hosts do for a request that has no answer yet")
@@ -87,7 +116,8 @@ async def list_targets(
 async def check(found: OfCluster) -> CheckAnswer:
     """Changes nothing. If a finding blocks, `plan` is null; each finding names its reason and remedy."""
     report = await found.service.check(upgrade_request(found))
-    return CheckAnswer.model_validate(report)
+    verdict = await summaries.of_upgrade_check(found.service, found.cluster, [report])
+    return with_verdict(CheckAnswer.model_validate(report), verdict)
 
 
 @router.post(
@@ -134,6 +164,7 @@ async def show_task(
     changed_only: Annotated[
         bool, Query(description="Leave out the sub-steps that have not changed since `after_revision`")
     ] = False,
+    summary: Annotated[bool, Query(description="Whether to ask the cluster, for `summary`")] = False,
 ) -> TaskDocument:
     """Answers at once, or with `after_revision` at the next change.
 
@@ -147,8 +178,11 @@ async def show_task(
             except SignedOutError:
                 raise ApiError(UNAUTHENTICATED, "The key was revoked while the request waited.") from None
     if changed_only and after_revision is not None:
-        return TaskDocument.since(task, after_revision, caller.clock.now())
-    return _task(caller, task)
+        made = TaskDocument.since(task, after_revision, caller.clock.now())
+    else:
+        made = _task(caller, task)
+    made.summary = await summary_of_task(caller.service, task) if summary else None
+    return made
 
 
 @router.post("/tasks/{task_id}/retry", summary="Retries a failed task")

@@ -15,7 +15,9 @@ from shardlift.server.css.schemas import Truth
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster
 from shardlift.server.native.schemas import UpgradeBody, UpgradePathDocument, UpgradePathReportDocument
+from shardlift.server.native.summaries import with_verdict
 from shardlift.server.native.tasks import upgrade_request_of
+from shardlift.summary import summaries
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/route", tags=["native"])
 
@@ -45,7 +47,8 @@ async def check_route(found: OfCluster) -> UpgradePathReportDocument:
     """Changes nothing. One hop if one is enough."""
     request, via, _ = _request(found)
     report = await found.service.upgrade_paths.plan(found.cluster, request, via)
-    return UpgradePathReportDocument.model_validate(report)
+    verdict = await summaries.of_upgrade_check(found.service, found.cluster, [hop.check for hop in report.hops])
+    return with_verdict(UpgradePathReportDocument.model_validate(report), verdict)
 
 
 @router.post("", summary="Begins an upgrade path", status_code=202, openapi_extra=body_of(UpgradePathBody))

@@ -1,0 +1,48 @@
+"""Summaries as documents of the native API, for the caller who asks."""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+from shardlift.access.rights import Right, may
+from shardlift.model import Task
+from shardlift.server.native.schemas import CheckAnswer, NowDocument, SummaryDocument, UpgradePathReportDocument
+from shardlift.service.service import Service
+from shardlift.summary import standings, summaries
+from shardlift.summary.brief import brief
+from shardlift.summary.data import Summary
+from shardlift.summary.standing import Standing
+from shardlift.summary.wording import joined
+
+Checked = TypeVar("Checked", bound=CheckAnswer | UpgradePathReportDocument)
+
+
+def now_of(standing: Standing) -> NowDocument:
+    return NowDocument(
+        state=standing.state,
+        urgency=standing.urgency,
+        phase=standing.phase,
+        text=joined(brief(standing, may_act=may(Right.RUN_TASKS))),
+        away_nodes=sorted(standing.away),
+        down_nodes=list(standing.down),
+    )
+
+
+async def summary_of_cluster(service: Service, standing: Standing) -> SummaryDocument:
+    return SummaryDocument.model_validate(
+        await summaries.of_cluster(
+            service, standing, may_act=may(Right.RUN_TASKS), may_rebuild=may(Right.REBUILD_INDICES)
+        )
+    )
+
+
+async def summary_of_task(service: Service, task: Task) -> SummaryDocument:
+    standing = await standings.of_cluster(service, await service.cluster(task.cluster_id), task)
+    return SummaryDocument.model_validate(
+        await summaries.of_work(service, standing, may_act=may(Right.RUN_TASKS), may_rebuild=may(Right.REBUILD_INDICES))
+    )
+
+
+def with_verdict(answer: Checked, verdict: Summary) -> Checked:
+    answer.summary = SummaryDocument.model_validate(verdict)
+    return answer

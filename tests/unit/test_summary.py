@@ -1,0 +1,130 @@
+"""API, terminal and page give one account of a cluster, and none of it depends on the wording of a message."""
+
+from __future__ import annotations
+
+import io
+from dataclasses import replace
+
+import pytest
+from rich.console import Console
+
+from shardlift.cli.display.progress import LineView
+from shardlift.cli.display.progress import summary as progress_line
+from shardlift.cli.display.summary import print_summary
+from shardlift.model import Policy, StepStatus, SubStep, TaskStatus, Wait, WaitKind
+from shardlift.server.metrics import task_state
+from shardlift.server.native.schemas import SummaryDocument
+from shardlift.server.web.views.buttons import button_of
+from shardlift.server.web.views.markup import drawn
+from shardlift.summary.brief import brief
+from shardlift.summary.data import Action, ActionKind, State
+from shardlift.summary.phase import Absence, away_nodes
+from shardlift.summary.wording import text, when
+from tests.support.clusters.samples import START, document
+from tests.unit.test_page_views import ONE, STEPS, TWO, plain, standing, summary, with_row
+
+
+def test_the_terminal_calls_a_red_cluster_red_and_lists_it_first(books) -> None:
+    made = books("cluster", "create", "zebra", "--image", "opensearch:2.19.4", "--driver", "sim", "--replicas", "0")
+    assert (made[0], books("fault", "add", "zebra", "dies", "--node", "2")[0]) == (0, 0)
+    shown = books("cluster", "show", "zebra")[1]
+    assert shown.startswith("zebra is red: ")
+    assert "available" not in shown
+    heading, first, second = books("cluster", "list")[1].splitlines()
+    assert (heading.split()[-1], first.split()[0], first.split()[3]) == ("NOW", "zebra", "Red:")
+    assert second.endswith("3.8.0 is available")
+    found = books("cluster", "show", "zebra", "--json")[1]
+    assert (found["status"], found["now"]["state"], found["summary"]["state"]) == ("200", "trouble", "trouble")
+    assert found["now"]["down_nodes"] == ["zebra-ess-esn-2-1"]
+    assert shown.startswith(found["summary"]["sentence"])
+
+
+def test_the_verdict_on_several_hops_is_that_of_the_path(books) -> None:
+    assert books("cluster", "create", "mail", "--image", "opensearch:1.3.20", "--driver", "sim")[0] == 0
+    code, _, err = books("check", "mail", "--to", "opensearch:3.4.0")
+    assert (code, "mail can go to OpenSearch 3.4.0 in 2 steps now." in err) == (3, True)
+
+
+def test_a_failed_task_begins_with_its_cause_and_its_next_step(books) -> None:
+    assert books("fault", "add", "books", "no-start", "--node", "1")[0] == 0
+    task = books("upgrade", "books", "--to", "opensearch:3.4.0", "--watch", "--json")[1]
+    assert (task["phase"], task["away_nodes"]) == ("failed", {ONE: "stopped"})
+    lines = books("task", "show", task["task_id"])[1].splitlines()
+    assert lines[0].startswith(f"books: {ONE} does not start. Unrecognized VM option")
+    assert f"   shardlift task retry {task['task_id']}" in lines
+
+
+def test_a_text_is_plain_and_only_the_page_has_markup() -> None:
+    said = text("{} since {}: {}", standing().names.one(ONE), when(START, START), "<b>{}\x1b")
+    assert said == f"{ONE} since 02:23 UTC: <b>{{}}\\x1b"
+    assert plain(said) == "data-1 since 02:23: <b>{}\\x1b"
+    assert ("<time " in str(drawn(said)), "<b>" in str(drawn(said))) == (True, False)
+
+
+def test_each_action_has_a_button() -> None:
+    assert len({button_of(Action(kind, "Do it", cluster_id="c", task_id="t")).url for kind in ActionKind}) == len(
+        ActionKind
+    )
+
+
+def test_a_task_that_prepares_its_hosts_needs_nobody(capsys) -> None:
+    waits = Wait(WaitKind.PREPARE, "its hosts", {"hosts": {ONE: "gets opensearch:3.4.0", TWO: "rehearses"}})
+    one = standing(0, between_nodes=waits, at_rest=True)
+    one = with_row(one, 0, status=StepStatus.WAITING, begin=None, progress={})
+    found = summary(one)
+    assert (found.state, found.facts[0].answer) == (State.RUNNING, "No")
+    assert plain(found.detail) == "Now data-1 gets opensearch:3.4.0; data-2 rehearses."
+    assert (brief(one, may_act=True), task_state(one.task)) == (("", "Prepares its hosts"), "prepares")
+    print_summary(SummaryDocument.model_validate(found).model_dump())
+    assert capsys.readouterr().out.startswith(f"books prepares its hosts for the upgrade.\nNow {ONE} gets")
+    sink = io.StringIO()
+    LineView(Console(file=sink, width=200)).show(document(one.task))
+    assert sink.getvalue() == "waits for its hosts\n"
+    assert "prepares the hosts" in progress_line(document(one.task))
+
+
+@pytest.mark.parametrize(
+    ("done", "progress", "absence"),
+    [
+        (SubStep.CONFIGURATION_BACKUP, {}, None),
+        (SubStep.NODE_SHUTDOWN, {}, Absence.DUE),
+        (SubStep.NODE_SHUTDOWN, {"stopping": True}, Absence.STOPPED),
+        (SubStep.NODE_START, {}, Absence.STOPPED),
+        (SubStep.CLUSTER_REJOIN, {}, Absence.JOINING),
+        (STEPS - 1, {}, None),
+    ],
+)
+def test_a_node_is_away_from_its_stop_until_it_has_joined(done: int, progress: dict, absence: Absence | None) -> None:
+    assert away_nodes(with_row(standing(done), done, progress=progress).task).get(ONE) is absence
+
+
+def test_a_problem_on_the_hosts_is_read_from_its_key_and_an_older_row_still_says_it() -> None:
+    def said(**keys: str) -> tuple[str, str]:
+        asked = Wait(WaitKind.HOST, "you: start h2 again", {"task_id": "t", "node": ONE, "todo": "", **keys})
+        found = summary(with_row(standing(10, policy=Policy(by_hand=True)), 10, progress=asked.as_progress()))
+        return found.sentence, found.detail
+
+    assert said(problem="other words") == ("books waits for you: other words", "Other words.")
+    assert said() == ("books waits for you", "It waits for you: start h2 again.")
+
+
+def test_a_cause_is_read_from_its_key_and_an_older_row_shows_its_error() -> None:
+    def said(**keys: str) -> str:
+        one = standing(10, status=TaskStatus.FAILED, ended_at=START)
+        evidence = {"error": "it ended: no heap", **keys}
+        return plain(summary(with_row(one, 10, status=StepStatus.FAILED, evidence=evidence)).sentence)
+
+    assert said(cause="no heap") == "books: data-1 does not start. No heap"
+    assert said() == "books: data-1 does not start. It ended: no heap"
+
+
+def test_only_a_canary_that_is_known_to_be_empty_is_called_harmless() -> None:
+    one = standing(SubStep.CLUSTER_REJOIN)
+    nodes = tuple((replace(node, canary=node.name == ONE),) for node in one.task.plan.nodes)
+    one = replace(one, task=replace(one.task, plan=replace(one.task.plan, batches=nodes)))
+
+    def harmless(**keys: int) -> bool:
+        asked = Wait(WaitKind.APPROVAL, "approval", {"task_id": "t", **keys})
+        return "harms nothing" in summary(with_row(one, SubStep.CLUSTER_REJOIN, progress=asked.as_progress())).detail
+
+    assert (harmless(copies_held=0), harmless(copies_held=2), harmless()) == (True, False, False)
