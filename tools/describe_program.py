@@ -88,10 +88,9 @@ cluster nonsense
 
 def described() -> dict[str, Any]:
     """Return what the program offers that this process can import."""
-    from shardlift.service.service import Settings  # noqa: PLC0415 - of the commit
-
+    settings = import_module("shardlift.service.service").Settings  # each release has it there
     run = import_module("shardlift.cli.main").run
-    settings = {name: _plain(field.default) for name, field in Settings.model_fields.items()}
+    settings = {name: _plain(field.default) for name, field in settings.model_fields.items()}
     return {"commands": commands(), "settings": settings, "answers": answers(run), **served()}
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ from shardlift.model import EngineKind, Version
 from shardlift.model.requests import RestartRequest
 from shardlift.service.operations import OperationStatus
 from shardlift.simulator.build import sim_image
+from shardlift.store.copying import hold_work
 from tests.support.clusters.worlds import Crash, Lab
 
 VIRTUAL_TIME = True
@@ -42,8 +44,8 @@ def test_the_command_shows_asks_and_rebuilds(books, fast_home: Path) -> None:
 
 
 async def wait(lab: Lab, operation_id: str) -> OperationStatus:
-    while (now := await lab.service.operations.show(operation_id)).status is OperationStatus.RUNNING:
-        await lab.clock.sleep(1)
+    await lab.advance()
+    now = await lab.service.operations.show(operation_id)
     assert now.error is None, now.error
     return now.status
 
@@ -53,25 +55,62 @@ def age(lab: Lab) -> None:
         index.created_on = Version(7, 17, 28)
 
 
-@pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)
-async def test_a_restarted_server_finishes_the_index_that_refuses_writes(lab: Lab) -> None:
-    age(lab)
+async def half_built(lab: Lab) -> str:
+    """Crash while the first index refuses writes. Return the id of the operation."""
 
     def crash(when: str, what: str, _where: str) -> None:
         if (when, what) == ("after", "block_writes"):
             raise Crash
 
+    age(lab)
     lab.fault = crash
-    await lab.service.rebuilder.resume()
-    assert {*lab.world.indices} == {"index-0", "index-1"}, "nothing was interrupted"
     operation = await lab.service.rebuilder.begin(lab.cluster, ES_9)
     with pytest.raises(Crash):
-        await lab.service.operations._known[operation.id].task
+        await lab.advance()
     assert not lab.world.indices["index-0"].writable
     lab.fault = lambda _when, _what, _where: None
-    await lab.service.rebuilder.resume()
-    newest = next(reversed(lab.service.operations._known))
-    assert await wait(lab, newest) is OperationStatus.SUCCESS
+    return operation.id
+
+
+@pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)
+async def test_after_a_crash_the_same_request_continues_the_job_and_a_task_waits_for_it(lab: Lab) -> None:
+    operation_id = await half_built(lab)
+    await lab.service.rebuilder.scan()
+    assert (await lab.service.rebuilder.begin(lab.cluster, ES_9)).id == operation_id
+    await lab.clock.sleep(600)
+    task = await lab.service.move(RestartRequest(lab.cluster.id))
+    assert await wait(lab, operation_id) is OperationStatus.SUCCESS
+    assert {*lab.world.indices} == {"rebuilt-8-index-0", "rebuilt-8-index-1"}
+    assert (await lab.task(task)).begun_at is None
+
+
+@pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)
+async def test_a_failed_job_allows_writes_again_once_the_cluster_lets_it(lab: Lab) -> None:
+    def refuse(when: str, _what: str, _where: str) -> None:
+        if when == "before":
+            raise EngineError("the cluster is read-only", status=403)
+
+    operation_id = await half_built(lab)
+    lab.fault = refuse
+    await lab.advance()
+    assert "read-only" in (await lab.service.operations.show(operation_id)).error.message
+    assert not lab.world.indices["index-0"].writable
+    lab.fault = lambda _when, _what, _where: None
+    await lab.advance()
+    assert {name: index.writable for name, index in lab.world.indices.items()} == {"index-0": True, "index-1": True}
+    assert (await lab.service.operations.show(operation_id)).status is OperationStatus.FAILED
+
+
+@pytest.mark.lab(images=(ES_8, ES_9), runs=ES_8)
+async def test_after_a_restored_backup_only_the_index_that_refuses_writes_is_finished(lab: Lab) -> None:
+    operation_id = await half_built(lab)
+    async with lab.service.store.database.write() as connection:
+        await connection.run_sync(hold_work, lab.clock.now())
+    await lab.advance()
+    assert (await lab.service.operations.show(operation_id)).status is OperationStatus.FAILED
+    assert "index-0" in lab.world.indices
+    await lab.service.rebuilder.scan()
+    await lab.advance()
     assert {*lab.world.indices} == {"rebuilt-8-index-0", "index-1"}
     assert all(index.writable for index in lab.world.indices.values())
     assert await wait(lab, (await lab.service.rebuilder.begin(lab.cluster, ES_9)).id) is OperationStatus.SUCCESS
@@ -83,9 +122,10 @@ async def test_a_restarted_server_finishes_the_index_that_refuses_writes(lab: La
 async def test_an_aborted_operation_leaves_all_indices_writable(lab: Lab) -> None:
     age(lab)
     operation = await lab.service.rebuilder.begin(lab.cluster, ES_9)
-    while lab.world.indices["index-0"].writable:
-        await lab.clock.sleep(0.1)
-    ended = await lab.service.operations.abort(operation.id)
+    async with lab.working():
+        while lab.world.indices["index-0"].writable:
+            await lab.clock.sleep(0.1)
+        ended = await lab.service.operations.abort(operation.id)
     assert "an operator aborted" in str(ended.error)
     assert {*lab.world.indices} == {"index-0", "index-1"}
     assert all(index.writable for index in lab.world.indices.values())
@@ -116,7 +156,8 @@ async def test_no_cluster_holds_up_the_search_for_broken_rebuilds(lab: Lab, stat
         raise EngineError("no", status=status)
 
     lab.service.backend.engine = refuse  # type: ignore[assignment, method-assign]
-    async with asyncio.timeout(3600):
-        await lab.service.rebuilder.resume()
+    with suppress(TimeoutError):
+        async with asyncio.timeout(3600):
+            await lab.service.rebuilder.scan()
     assert asked
     assert (len(asked) > 1) is again

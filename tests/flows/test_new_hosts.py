@@ -101,7 +101,7 @@ async def test_a_node_that_has_joined_under_another_name_is_not_stopped(lab: Lab
 async def two_move(lab: Lab) -> Task:
     hosts = {node.name: f"spare-{at}" for at, node in enumerate(lab.cluster.nodes[:2])}
     intent = Intent(kind=TaskKind.REPLACING, strategy=Strategy.DRAIN, chosen=frozenset(hosts), hosts=hosts)
-    return await lab.service._submit(lab.cluster, OLD, intent, lab.service.store.add_task)
+    return await lab.service.admission.admit(lab.cluster, OLD, intent)
 
 
 def fail_to_prepare(lab: Lab, names: Collection[str]) -> None:

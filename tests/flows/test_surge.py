@@ -13,7 +13,7 @@ from shardlift.model import Strategy, SubStep, Task, TaskStatus
 from shardlift.model.requests import MigrateRequest, UpgradeRequest
 from shardlift.simulator.parts import MIB, IndexSpec
 from shardlift.store.journal import Journal
-from shardlift.store.leases import SPARE
+from shardlift.store.turns import SPARE
 from tests.support.clusters.worlds import NEW, Crash, Lab, once, open_lab
 
 VIRTUAL_TIME = True

@@ -24,12 +24,12 @@ from shardlift.model import (
     WaitAction,
     WaitKind,
 )
+from shardlift.model.job import JobKind
 from shardlift.model.requests import RestartRequest, UpgradeRequest
 from shardlift.simulator.build import sim_image
 from shardlift.simulator.reindexing import count
 from shardlift.store.journal import Journal
-from shardlift.store.upgrade_paths import UpgradePathStore
-from tests.support.clusters.worlds import Lab
+from tests.support.clusters.worlds import Crash, Lab
 
 VIRTUAL_TIME = True
 
@@ -77,7 +77,7 @@ async def run(lab: Lab, work: Callable[[Lab], Awaitable[object]] = upgraded_at_o
     while True:
         before = await newest(lab)
         await work(lab)
-        await lab.service.upgrade_paths.look()
+        await lab.advance()
         after = await newest(lab)
         if after == before or after.status is not UpgradePathStatus.RUNNING:
             return after
@@ -169,11 +169,14 @@ async def test_an_upgrade_path_rebuilds_indices_between_its_hops_if_it_may(lab: 
     before = {name: count(lab.world, name) for name in ("index-0", "index-1")}
     begun = await lab.service.upgrade_paths.begin(await cluster_of(lab), request(lab), ALL_HOPS, reindex=True)
     assert begun.reindex
+    await upgraded_at_once(lab)
     waits: set[str] = set()
-    while (path := await run(lab)).status is UpgradePathStatus.RUNNING:
-        assert path.waits.kind is WaitKind.OTHER, path.waiting_for
-        waits.add(path.waiting_for.partition(" cannot")[0])
-        await lab.clock.sleep(10)
+    async with lab.working():
+        while (path := await newest(lab)).status is UpgradePathStatus.RUNNING:
+            if path.waits is not None:
+                assert path.waits.kind is WaitKind.OTHER, path.waiting_for
+                waits.add(path.waiting_for.partition(" cannot")[0])
+            await lab.clock.sleep(1)
     assert path.status is UpgradePathStatus.SUCCESS
     assert waits == {f"new indices, because {image.reference}" for image in (OS_2, OS_3)}
     assert await images_of_tasks(lab) == [*ALL_HOPS, OS_3.reference]
@@ -183,15 +186,62 @@ async def test_an_upgrade_path_rebuilds_indices_between_its_hops_if_it_may(lab: 
     assert lab.world.lost() == {}
 
 
-async def test_an_upgrade_path_that_another_process_has_aborted_rebuilds_no_more(lab: Lab) -> None:
-    begun = await lab.service.upgrade_paths.begin(await cluster_of(lab), request(lab), ALL_HOPS, reindex=True)
-    while not (await run(lab)).waiting_for.startswith("new indices"):
-        await lab.clock.sleep(10)
-    other = UpgradePathStore(lab.service.store.database)
-    await other.end(begun.id, UpgradePathStatus.ABORTED, lab.clock.now())
-    await lab.service.upgrade_paths.look()
-    await lab.clock.sleep(3600)
-    assert "index-1" in lab.world.indices
+async def before_old_indices(lab: Lab) -> None:
+    """Begin a path whose next hop needs new indices."""
+    await lab.service.upgrade_paths.begin(await cluster_of(lab), request(lab, image=OS_2.reference), reindex=True)
+    await upgraded_at_once(lab)
+
+
+def assert_indices_as_before(lab: Lab) -> None:
+    assert {name: index.writable for name, index in lab.world.indices.items()} == {"index-0": True, "index-1": True}
+
+
+async def test_an_aborted_upgrade_path_rebuilds_no_more(lab: Lab) -> None:
+    await before_old_indices(lab)
+    async with lab.working():
+        while lab.world.indices["index-0"].writable:
+            await lab.clock.sleep(0.1)
+        assert (await lab.service.upgrade_paths.abort(await cluster_of(lab))).status is UpgradePathStatus.ABORTED
+        await lab.clock.sleep(600)
+    assert_indices_as_before(lab)
+
+
+@pytest.mark.parametrize("aborted", [False, True])
+async def test_after_a_crash_a_half_built_index_is_finished_or_given_back(lab: Lab, aborted: bool) -> None:
+    def crash(when: str, what: str, _where: str) -> None:
+        if (when, what) == ("after", "block_writes"):
+            raise Crash
+
+    await before_old_indices(lab)
+    lab.fault = crash
+    with pytest.raises(Crash):
+        await lab.advance()
+    assert not lab.world.indices["index-0"].writable
+    lab.fault = lambda _when, _what, _where: None
+    if aborted:
+        await lab.service.upgrade_paths.abort(await cluster_of(lab))
+        await lab.service.runner(kinds=()).finish()
+        assert_indices_as_before(lab)
+    else:
+        await lab.advance()
+        assert ({*lab.world.indices}, (await newest(lab)).begun) == ({"rebuilt-1-index-0", "rebuilt-1-index-1"}, 2)
+
+
+async def test_a_runner_begins_no_hop_unless_it_may(lab: Lab) -> None:
+    """So `task watch` and `reindex` begin none without a server."""
+    await begin(lab, (ES_710.reference,), image=OS_1.reference)
+    await upgraded_at_once(lab)
+    for kinds, begun in (((), 1), ([JobKind.REINDEX], 1), ([JobKind.UPGRADE], 2)):
+        await lab.service.runner(kinds).finish()
+        assert (await newest(lab)).begun == begun
+
+
+async def test_a_waiting_path_allows_a_person_to_rebuild_indices(lab: Lab) -> None:
+    await begin(lab, image=OS_2.reference)
+    assert (await run(lab)).waits.kind is WaitKind.HOP_BLOCKED
+    await lab.service.rebuilder.begin(await cluster_of(lab), OS_2)
+    await lab.service.upgrade_paths.resume(await cluster_of(lab))
+    assert (await run(lab)).status is UpgradePathStatus.SUCCESS
 
 
 async def test_a_failure_to_rebuild_indices_waits_for_a_person(lab: Lab) -> None:
@@ -200,15 +250,14 @@ async def test_a_failure_to_rebuild_indices_waits_for_a_person(lab: Lab) -> None
             raise EngineError("the engine refuses it", status=400)
 
     lab.fault = refuse
-    await lab.service.upgrade_paths.begin(await cluster_of(lab), request(lab), ALL_HOPS, reindex=True)
-    while (path := await run(lab)).waits is None or path.waits.kind is WaitKind.OTHER:
-        await lab.clock.sleep(10)
+    await before_old_indices(lab)
+    path = await run(lab)
     assert path.waits.kind is WaitKind.HOP_BLOCKED
     assert "the engine refuses it" in path.waiting_for
     assert path.look_at - lab.clock.now() > timedelta(minutes=50)
     lab.fault = lambda _when, _what, _where: None
     await lab.service.upgrade_paths.resume(await cluster_of(lab))
-    assert (await run(lab)).waits.kind is WaitKind.OTHER
+    assert (await run(lab)).status is UpgradePathStatus.SUCCESS
 
 
 async def test_a_waiting_upgrade_path_continues_by_itself(lab: Lab) -> None:
@@ -238,7 +287,7 @@ async def test_aborting_an_upgrade_path_ends_its_task_too(lab: Lab) -> None:
     await lab.drive()
     task = await lab.service.task(begun.task_id)
     assert (task.status, task.aborting) == (TaskStatus.FAILED, True)
-    await lab.service.upgrade_paths.look()
+    await lab.advance()
     assert (await newest(lab)).begun == 1
 
 
@@ -268,7 +317,6 @@ async def test_a_failed_hop_stops_the_upgrade_path_until_the_retry(lab: Lab) -> 
     assert stopped.look_at is None, "a retry continues it at once"
     lab.world.repair()
     await lab.service.retry(begun.task_id)
-    await lab.service.upgrade_paths.look()
     assert (await newest(lab)).waiting_for is None
     assert (await run(lab)).begun == 1
     assert "hop 2 to" in ((await newest(lab)).waiting_for or ""), "the second hop waits now"
@@ -282,6 +330,6 @@ async def test_the_options_of_the_request_apply_to_every_hop(lab: Lab) -> None:
         assert (task.policy.canary, task.strategy) == (True, Strategy.IN_PLACE)
         await lab.service.approve(task.id)
         await lab.drive()
-        await lab.service.upgrade_paths.look()
+        await lab.advance()
     assert (await newest(lab)).status is UpgradePathStatus.SUCCESS
     assert {(node.engine, node.version) for node in lab.world.nodes.values()} == {(OS, OS_1.version)}

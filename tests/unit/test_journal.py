@@ -2,30 +2,31 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import fields, replace
 from datetime import timedelta
 
 import pytest
 
 from shardlift.errors import BusyError, RefusedError
 from shardlift.model import (
-    Hop,
     Policy,
     StepStatus,
+    Strategy,
     SubStep,
     Task,
     TaskKind,
     TaskStatus,
-    UpgradePath,
-    UpgradePathStatus,
     Wait,
     WaitKind,
+    Window,
 )
+from shardlift.model.job import Job, JobKind, JobStatus
+from shardlift.model.requests import UpgradeRequest, upgrade_intent
 from shardlift.model.time_series import Point, Served, TimeSeries
+from shardlift.store.jobs import JobJournal, JobStore
 from shardlift.store.journal import Journal, changes_of, held_settings
 from shardlift.store.store import set_policy
 from shardlift.store.time_series import series_of, write_series
-from shardlift.store.upgrade_paths import UpgradePathStore
 from tests.support.clusters.samples import IMAGE, make_cluster
 from tests.support.clusters.worlds import NEW, Lab
 
@@ -234,58 +235,68 @@ async def test_a_cluster_is_written_anew_only_while_it_is_idle(lab: Lab) -> None
     assert not await store.is_leased(cluster.id, lab.clock.now())
 
 
+def new_job(lab: Lab, name: str, hops: int = 1, **more: object) -> Job:
+    request = UpgradeRequest(lab.cluster.id, NEW.id)
+    job = Job(name * 32, lab.cluster.id, lab.cluster.project_id, JobKind.UPGRADE, request, lab.clock.now())
+    return replace(job, images=(NEW.id,) * hops, **more)
+
+
+async def due(lab: Lab) -> frozenset[str]:
+    return (await lab.service.leases.work(JobKind)).with_job
+
+
 async def test_a_hop_and_its_task_begin_in_one_transaction(lab: Lab) -> None:
     """So no hop begins twice, whichever of two processes is first."""
     first, journal = await begun(lab)
-    await journal.end_task(first.id, TaskStatus.SUCCESS, None, lab.clock.now())
-    paths = UpgradePathStore(lab.service.store.database)
+    at, jobs = lab.clock.now(), JobStore(lab.service.store.database)
+    journal = JobJournal(lab.service.store.database, journal.lease)
+    await journal.end_task(first.id, TaskStatus.SUCCESS, None, at)
     one, two, three = (replace(first, id=name * 32) for name in "abc")
-    at = lab.clock.now()
-    path = UpgradePath(
-        "r" * 32, lab.cluster.id, lab.cluster.project_id, UpgradePathStatus.RUNNING,
-        (Hop(NEW.id, one.id), Hop(NEW.id), Hop(NEW.id)), None, "", False, False, Policy(), at, reindex=True,
-    )  # fmt: skip
-    await paths.add(path, first=one)
+    job = new_job(lab, "r", hops=3, task_ids=(one.id,))
+    await jobs.add(job, first=one)
     with pytest.raises(BusyError, match="another task runs"):
-        await paths.go_on(path.id, 1, two)
+        await journal.begin_hop(job, two)
+    assert not await due(lab)
     await journal.end_task(one.id, TaskStatus.SUCCESS, None, at)
     with pytest.raises(BusyError, match="on an upgrade path already"):
-        await paths.add(replace(path, id="s" * 32), first=three)
-    (due,) = await paths.due(at)
-    assert (due.upgrade_path, due.status) == (path, TaskStatus.SUCCESS)
-    await paths.wait(path.id, Wait(WaitKind.HOP_BLOCKED, "new indices"), at + timedelta(hours=1))
-    assert await paths.due(at) == ()
-    await paths.go_on(path.id, 1, two)
+        await jobs.add(replace(job, id="s" * 32), first=three)
+    assert await due(lab) == {lab.cluster.id}
+    await journal.job_waits(job.id, Wait(WaitKind.HOP_BLOCKED, "new indices", until=at + timedelta(hours=1)))
+    assert not await due(lab)
+    await journal.begin_hop(job, two)
     await journal.end_task(two.id, TaskStatus.SUCCESS, None, at)
     with pytest.raises(BusyError, match="has already started"):
-        await paths.go_on(path.id, 1, three)
-    (now,) = await paths.of_cluster(lab.cluster.id)
-    assert ([hop.task_id for hop in now.hops], now.waits, now.reindex) == ([one.id, two.id, None], None, True)
+        await journal.begin_hop(job, three)
+    now = await jobs.get(job.id)
+    assert (now.task_ids, now.waits) == ((one.id, two.id), None)
     assert (await lab.service.tasks(lab.cluster.id)).total == 3, "no task of the process that came later"
-    assert await paths.ended([path.id]) == ()
-    assert await paths.end(path.id, UpgradePathStatus.ABORTED, at)
-    assert not await paths.end(path.id, UpgradePathStatus.SUCCESS, at)
-    assert await paths.ended([path.id]) == (path.id,)
+    await jobs.abort(job.id, at)
+    await journal.end_job(job.id, JobStatus.SUCCESS)
+    assert (await jobs.get(job.id)).status is JobStatus.ABORTED
     with pytest.raises(BusyError, match="has ended"):
-        await paths.go_on(path.id, 2, three)
+        await journal.begin_hop(now, three)
 
 
-async def test_a_path_is_due_once_the_one_before_it_has_ended(lab: Lab) -> None:
-    paths, at = UpgradePathStore(lab.service.store.database), lab.clock.now()
-    other = make_cluster(lab.cluster.project_id, IMAGE)
+async def test_a_job_is_due_once_the_one_before_it_has_ended(lab: Lab) -> None:
+    jobs, other = JobStore(lab.service.store.database), make_cluster(lab.cluster.project_id, IMAGE)
     await lab.service.store.add_cluster(replace(other, nodes=(replace(other.nodes[0], address="192.0.2.1"),)))
-    first = UpgradePath(
-        "r" * 32, lab.cluster.id, lab.cluster.project_id, UpgradePathStatus.RUNNING, (Hop(NEW.id),), None, "", False,
-        False, Policy(), at, snapshot=True, batch_size=2,
-    )  # fmt: skip
-    second = replace(first, id="s" * 32, cluster_id=other.id, after=first.id)
-    await paths.add(first, second)
-    assert ([one.upgrade_path for one in await paths.due(at)], set(await paths.running())) == ([first], {first, second})
-    await paths.allow_rebuilds(first)
-    await paths.end(first.id, UpgradePathStatus.SUCCESS, at)
-    assert ([one.upgrade_path for one in await paths.due(at)], (await paths.get(first.id)).reindex) == ([second], True)
-    await paths.follow(second.id, None)
-    assert [one.upgrade_path.after for one in await paths.due(at)] == [None]
+    first = new_job(lab, "r")
+    await jobs.add(first, new_job(lab, "s", cluster_id=other.id, after=first.id))
+    assert await due(lab) == {lab.cluster.id}
+    await jobs.abort(first.id, lab.clock.now())
+    assert await due(lab) == {other.id}
+
+
+async def test_a_job_keeps_each_option_of_its_request(lab: Lab) -> None:
+    policy = Policy(canary=True, windows=(Window.parse("mon 01:00-02:00"),), by_hand=True)
+    request = UpgradeRequest(lab.cluster.id, NEW.id, Strategy.DRAIN, "a", "cross", True, True, 2, policy, False, True)
+    assert all(getattr(request, one.name) != one.default for one in fields(request)), "give the new option a value"
+    jobs, job = JobStore(lab.service.store.database), new_job(lab, "r", request=request, snapshot=True, reindex=True)
+    await jobs.add(job)
+    assert await jobs.get(job.id) == job
+    intent = upgrade_intent(lab.cluster, request)
+    options = {one.name for one in fields(request)} - {"cluster_id", "image", "upgrade_type"}
+    assert {name: getattr(intent, name) for name in options} == {name: getattr(request, name) for name in options}
 
 
 async def test_a_series_is_replaced_and_needs_its_task(lab: Lab) -> None:

@@ -1,16 +1,14 @@
-"""Upgrade paths that wait for another cluster, or for their snapshot. No runner works here, so tasks stay RUNNING."""
+"""Upgrade paths that wait for another cluster, or for their snapshot. Their tasks stay RUNNING here."""
 
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from sqlalchemy import select
 
 from shardlift.errors import BusyError
 from shardlift.model import Cluster, Policy, UpgradePathStatus, Window
 from shardlift.model.requests import UpgradeRequest
-from shardlift.store.tables import route
 from tests.support.api.api_world import NEW, World, add_cluster
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
@@ -26,7 +24,8 @@ async def states(world: World, clusters: list[Cluster]) -> list[str]:
     """Let all paths go on. Return for each whether it has `begun`, has `ended`, or what it waits for."""
     paths = world.service.upgrade_paths
     for _ in range(2 * len(clusters)):
-        await paths.look({one.id for one in clusters}.__contains__)
+        idle = {one.id for one in clusters if not await world.service.store.running_tasks(one.id)}
+        await world.service.runner(mine=idle.__contains__).finish()
     found = [await paths.newest(one) for one in clusters]
     return [
         "ended" if one.status is UpgradePathStatus.ABORTED else "begun" if one.begun else one.waits.evidence["before"]
@@ -44,14 +43,6 @@ async def test_one_that_leaves_the_queue_hands_on_its_place_and_an_abort_ends_th
     assert await states(world, clusters) == ["ended"] * 4
 
 
-async def test_an_older_release_would_never_begin_one_that_waits(world: World) -> None:
-    clusters = await queued(world, "second")
-    await states(world, clusters)
-    async with world.service.store.database.read() as connection:
-        look_at = await connection.scalar(select(route.c.look_at).where(route.c.cluster_id == clusters[1].id))
-    assert look_at > datetime.now(UTC) + timedelta(days=36_500)
-
-
 async def test_a_group_with_a_busy_cluster_does_not_begin_at_all(world: World) -> None:
     other = await add_cluster(world.api, world.mine, "other", "a")
     await world.upgrade()
@@ -67,7 +58,7 @@ async def test_the_snapshot_waits_for_the_window(world: World) -> None:
         UpgradeRequest(world.cluster.id, NEW, policy=Policy(windows=(window,))),
     )
     await paths.queue([request], snapshot=True)
-    await paths.look(world.cluster.id.__eq__)
+    await world.service.runner(mine=world.cluster.id.__eq__).finish()
     path = await paths.newest(world.cluster)
     assert (path.begun, await world.service.snapshots.list(world.cluster)) == (0, ())
     assert path.look_at - datetime.now(UTC) > timedelta(days=1)

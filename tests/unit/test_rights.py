@@ -23,7 +23,7 @@ from shardlift.server.web.live import SIGNED_OUT
 from shardlift.store.copying import rows_now
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import seal_access
-from shardlift.store.upgrade_paths import UpgradePathStore
+from shardlift.store.jobs import JobJournal
 from shardlift.system.clock import SystemClock
 from tests.support.api.api_client import ApiClient, assert_error, open_api
 from tests.support.api.api_world import NEW, World, add_cluster, make_world
@@ -182,7 +182,8 @@ async def test_only_an_administrator_lets_a_path_rebuild_indices(world: World) -
     await paths.queue([UpgradeRequest(cluster.id, NEW_ES)])
     finding = {"rule": "index_compatible", "subject": "index-1", "reason": "old", "remedy": "rebuild it"}
     blocked = Wait(WaitKind.HOP_BLOCKED, "old", {"findings": [finding]})
-    await UpgradePathStore(world.service.store.database).wait((await paths.newest(cluster)).id, blocked, None)
+    async with world.service.leases.held(cluster.id) as lease:
+        await JobJournal(world.service.store.database, lease).job_waits((await paths.newest(cluster)).id, blocked)
     for browser, may in ((operator, False), (ours, True)):
         assert ("Rebuild them and go on" in (await browser.get(here)).text) is may
         await browser.press(f"{here}/path/rebuild")

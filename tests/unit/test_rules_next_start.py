@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
+from shardlift.execution.preparation import host_reports
 from shardlift.hosts.moving.transport_certificates import transport_certificates
 from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.model import Finding, Policy, Readiness, Severity, Strategy, TaskKind
 from shardlift.model.host_report import PasswordSource
 from shardlift.model.requests import Intent
 from shardlift.planning.rules.lists import check_plan
-from shardlift.work.checking.host_reports import host_reports
 from tests.support.clusters.observations import CLUSTER, HOST, NAMES, NEW, rule_input
 from tests.support.hosts.fake_agent import remote
 

@@ -1,4 +1,4 @@
-"""What each server and each worker does in the background."""
+"""The one list of loops. A server runs all of them; the emulator, a command and a trial choose some."""
 
 from __future__ import annotations
 
@@ -6,49 +6,94 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from datetime import timedelta
-from importlib import resources
+from enum import Flag, auto
+from functools import partial
+from importlib import import_module, resources
 from typing import Any
 
 import structlog
 
-# The work on real clusters needs these. They are slow to import, and nobody renews leases meanwhile: not during work.
-import shardlift.hosts.ssh.ssh_connection  # noqa: F401
-from shardlift.background.audit_export import AuditExport
-from shardlift.background.notices import Notices
 from shardlift.errors import ShardliftError
 from shardlift.execution.executor import Event
 from shardlift.service.service import Service
 from shardlift.store.history import forget_before, give_space_back
-from shardlift.watching.recorder import Recorder
-
-resources.files("shardlift")  # as above: each Python imports other modules when it first reads a file of a package
+from shardlift.store.jobs import JobStore
+from shardlift.work.runner import Runner
 
 _log = structlog.get_logger(__name__)
 _AGAIN_S = 2.0
 _HISTORY_S = 3600.0
+_ROUTES_S = 60.0
 _Work = Callable[[], Coroutine[Any, Any, None]]
+
+
+class Loops(Flag):
+    """RUNNER: tasks and jobs. SNAPSHOTS: automatic ones. SCAN: for work that no job knows.
+
+    RECORDS: messages, time series, the export of the audit log, and the end of history.
+    """
+
+    RUNNER = auto()
+    SNAPSHOTS = auto()
+    SCAN = auto()
+    RECORDS = auto()
+    ALL = RUNNER | SNAPSHOTS | SCAN | RECORDS
+
+
+async def loops_of(service: Service, runner: Runner, wanted: Loops) -> dict[str, _Work]:
+    """Return these loops by their names. Of those of a site, only one process at a time runs them."""
+    loops: dict[str, _Work] = {"upgrades": runner.run} if Loops.RUNNER in wanted else {}
+    of_site: list[Callable[[str | None], Coroutine[Any, Any, None]]] = []
+    if Loops.SNAPSHOTS in wanted:
+        of_site.append(service.snapshots.run)
+    if Loops.SCAN in wanted:
+        of_site.append(service.rebuilder.scan)
+        if service.store.database.shared:
+            loops["earlier paths"] = partial(_take_over_routes, service)
+    if Loops.RECORDS in wanted:
+        # Slow to import, and commands need none of them.
+        from shardlift.background.audit_export import AuditExport  # noqa: PLC0415
+        from shardlift.background.notices import Notices  # noqa: PLC0415
+        from shardlift.watching.recorder import Recorder  # noqa: PLC0415
+
+        exported = AuditExport(service)
+        await exported.begin()
+        loops["audit export"] = exported.run  # each process has receivers of its own, such as a file
+        loops["messages"] = _only_here(service, "messages", Notices(service).run)
+        loops["history"] = partial(_end_history, service)
+        of_site.append(lambda site: Recorder(service.store, service.monitor, service.clock, site).run())
+    for site in (service.sites or (None,)) if of_site else ():
+        loops[f"site {site}"] = _only_here(service, f"site {site}", *(partial(loop, site) for loop in of_site))
+    return loops
+
+
+@asynccontextmanager
+async def running(service: Service, runner: Runner, wanted: Loops) -> AsyncIterator[None]:
+    """Run these loops while the body runs. Unfinished tasks and jobs continue at the next start."""
+    loops = await loops_of(service, runner, wanted)
+    tasks = [asyncio.create_task(_restart_on_error(service, name, work)) for name, work in loops.items()]
+    try:
+        yield
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
 
 
 @asynccontextmanager
 async def working(service: Service, observer: Callable[[Event], None] = lambda _event: None) -> AsyncIterator[None]:
-    """Run tasks, and do what is due without one, while the body runs. Unfinished tasks continue at the next start."""
-    runner = service.runner(observer=observer)
-    notices, exported = Notices(service), AuditExport(service)
-    await exported.begin()
-    works = {
-        "upgrades": runner.run,
-        "messages": _only_here(service, "messages", notices.run),
-        "history": lambda: _end_history(service),
-        "audit export": exported.run,  # each process has receivers of its own, such as a file
-    }
-    works |= {f"site {site}": _for_site(service, site) for site in service.sites or (None,)}
-    running = [asyncio.create_task(_restart_on_error(service, name, work)) for name, work in works.items()]
-    try:
+    """Run all loops of a server or a worker while the body runs."""
+    # Nobody renews leases during an import, so the slow ones come first. Python also imports at its first resource.
+    import_module("shardlift.hosts.ssh.ssh_connection")
+    resources.files("shardlift")
+    async with running(service, service.runner(observer=observer), Loops.ALL):
         yield
-    finally:
-        for task in running:
-            task.cancel()
-        await asyncio.gather(*running, return_exceptions=True)
+
+
+async def _take_over_routes(service: Service) -> None:
+    while True:  # an older server may join at any time
+        await JobStore(service.store.database).take_over_routes()
+        await service.clock.sleep(_ROUTES_S)
 
 
 async def _end_history(service: Service) -> None:
@@ -59,18 +104,6 @@ async def _end_history(service: Service) -> None:
             _log.info("old tasks deleted", tasks=count, days=days)
         await give_space_back(database)
         await service.clock.sleep(_HISTORY_S)
-
-
-def _for_site(service: Service, site: str | None) -> _Work:
-    """Begin next hops, take automatic snapshots, finish the indices of killed processes, and record time series."""
-    return _only_here(
-        service,
-        f"site {site}",
-        lambda: service.upgrade_paths.run(site=site),
-        lambda: service.snapshots.run(site),
-        lambda: service.rebuilder.run(site),
-        lambda: Recorder(service.store, service.monitor, service.clock, site).run(),
-    )
 
 
 def _only_here(service: Service, name: str, *works: _Work) -> _Work:

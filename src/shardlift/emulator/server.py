@@ -6,13 +6,14 @@ import asyncio
 import contextvars
 import shlex
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from fastapi import FastAPI
 from starlette.middleware import Middleware
 
+from shardlift.background.loops import Loops, running
 from shardlift.config.settings import Settings
 from shardlift.emulator import control, identity
 from shardlift.emulator.faults import create_app_with_faults
@@ -283,15 +284,5 @@ async def _answering(app: FastAPI, settings: Settings) -> AsyncIterator[str]:
             await asyncio.gather(serving, return_exceptions=True)
 
 
-@asynccontextmanager
-async def _driving(service: Service) -> AsyncIterator[None]:
-    runner = service.runner(rest_s=_REST_S)
-    loops = (runner.run(), service.upgrade_paths.run(_REST_S), service.snapshots.run())
-    running = [asyncio.create_task(loop) for loop in loops]
-    try:
-        yield
-    finally:
-        for task in running:
-            task.cancel()
-            with suppress(asyncio.CancelledError):
-                await task
+def _driving(service: Service) -> AbstractAsyncContextManager[None]:
+    return running(service, service.runner(rest_s=_REST_S), Loops.RUNNER | Loops.SNAPSHOTS)

@@ -35,6 +35,7 @@ from shardlift.execution.nodes.new_hosts import prepare_new_hosts, write_forced_
 from shardlift.execution.nodes.resume_state import ResumeState
 from shardlift.execution.nodes.spare_nodes import end_spares, spares_left
 from shardlift.execution.nodes.way_back import go_back
+from shardlift.execution.preparation import prepare_task, shown
 from shardlift.execution.steps.allocation_hold import allocation_hold
 from shardlift.execution.steps.cluster_rejoin import cluster_rejoin
 from shardlift.execution.steps.configuration_backup import configuration_backup
@@ -178,6 +179,8 @@ class Executor:
             if failed is not None:
                 # A crash came after the sub-step had failed, and before the task ended.
                 return await self._fail(_Stop(failed.node, SubStep(failed.order), failed.desc))
+            if self._task.to_prepare is not None:
+                await self._before_steps(self._prepare_first)
             prepared = False
             for batch in self._task.plan.batches:
                 await self._wait_for_gates(batch)
@@ -192,6 +195,23 @@ class Executor:
             return await self._abort()
         except SuspendedError as suspended:
             return await self._suspend(suspended)
+
+    async def _prepare_first(self) -> None:
+        """Do what the request could not wait for. It comes before gates and windows, and changes no setting."""
+        context, first = self._context, self._task.total[0]
+        if context.hosts.inspects:
+            await self._undo_log.begin_on_hosts()
+        if (await context.journal.control(self._task.id)).aborting:
+            raise AbortedError("an operator aborted the task")
+        try:
+            await self._retry(lambda: prepare_task(context, self._task))
+        except (EngineError, DriverError, FencedError, StoreError, AbortedError):
+            raise
+        except ShardliftError as error:
+            await self._fail_before(first, SubStep.DATA_MIGRATION, error)
+        if self._rows[first, SubStep.DATA_MIGRATION].begin:  # it failed here before its retry
+            await context.journal.returned(self._task.id, first)
+        await context.journal.prepared(self._task.id)
 
     async def _begin_work(self) -> None:
         """Mark the task as active, and prepare it. After a silence, it keeps that wait until all answer again."""
@@ -235,7 +255,8 @@ class Executor:
 
     async def _prepare_moves(self, plans: Sequence[NodePlan]) -> None:
         """Prepare all new hosts. If one cannot take its node, the first sub-step of that very node fails."""
-        errors = await prepare_new_hosts(self._context, self._undo_log, self._task, plans)
+        work = prepare_new_hosts(self._context, self._undo_log, self._task, plans)
+        errors = await (shown(self._context, self._task, work) if plans and self._context.hosts.inspects else work)
         for error in errors.values():
             if await self._is_unreachable(error):
                 raise error

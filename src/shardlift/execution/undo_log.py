@@ -15,7 +15,7 @@ from shardlift.model import ClusterSettings
 from shardlift.planning.rules.leftovers import archived_removal
 from shardlift.store.codec import spare_from
 from shardlift.store.journal import Journal, SettingChange
-from shardlift.store.leases import HOSTS, SPARE
+from shardlift.store.turns import HOSTS, SPARE
 
 VALUE, TOKEN, VOTING, LIMIT, JOBS = _KINDS = "value", "token", "voting", "limit", "jobs"
 _BAD_REQUEST = 400

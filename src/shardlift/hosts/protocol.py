@@ -108,10 +108,10 @@ class Hosts(ABC):
     """What Shardlift can ask about the hosts of any cluster. All methods raise DriverError with cause and remedy.
 
     `inspects`: it can look at the hosts, and leaves files there until `tidy`. Two requests would disturb each other.
-    `by_hand`: a person may work there instead of Shardlift.
+    `by_hand`: a person may work there instead of Shardlift. `prepares_at_once`: `prepare` takes no time.
     """
 
-    inspects, by_hand = False, True
+    inspects, by_hand, prepares_at_once = False, True, False
 
     @abstractmethod
     async def process(self, node: Node) -> ProcessSeen | None:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Generic, Literal, TypeVar
 
 from shardlift.model import (
+    Cluster,
     InstanceType,
     Policy,
     Simulation,
@@ -178,6 +179,20 @@ class Intent:
     def installs(self) -> bool:
         """Whether Shardlift brings the image to the hosts. A restart needs none, and others fetch it themselves."""
         return self.kind is not TaskKind.REBOOTING and not self.policy.operated
+
+
+def upgrade_intent(cluster: Cluster, request: UpgradeRequest) -> Intent:
+    return Intent(
+        kind=TaskKind.UPGRADING,
+        strategy=request.strategy or cluster.strategy,
+        agency=request.agency,
+        backup_check=request.backup_check,
+        load_check=request.load_check,
+        batch_size=request.batch_size,
+        needs_batches=request.needs_batches,
+        policy=request.policy,
+        rehearse=request.rehearse,
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -57,6 +57,13 @@ class StepStatus(StrEnum):
     FAILED = "FAILED"
 
 
+class Preparation(StrEnum):
+    """What the hosts of a task still need. Both include the download; only REHEARSE starts a copy of each node."""
+
+    INSPECT = "inspect"
+    REHEARSE = "rehearse"
+
+
 # For loops over the 13,000 rows of a large task: Python 3.11 needs longer to find a member than to compare it.
 _RUNNING, _SUCCESS, _FAILED = StepStatus.RUNNING, StepStatus.SUCCESS, StepStatus.FAILED
 _NODE, _STATUS, _BEGIN = attrgetter("node"), attrgetter("status"), attrgetter("begin")
@@ -123,7 +130,7 @@ class Task:
     A person or the policy can set a RUNNING task to `paused`. It finishes its current node first; then it is `at_rest`
     and can stay so for any time. While it waits for a maintenance window, `hold_until` is the next opening.
     `between_nodes` says why it does not start the next node, or that nobody reaches the cluster.
-    `approved`: its canary may take shards.
+    `approved`: its canary may take shards. `to_prepare`: None once its hosts are prepared; until then it is `at_rest`.
     `queue_position` (1 is next) is computed when the task is read, and None if the task does not wait for its turn.
     """
 
@@ -151,6 +158,7 @@ class Task:
     between_nodes: Wait | None = None
     queue_position: int | None = None
     bytes_moved_at: datetime | None = None
+    to_prepare: Preparation | None = None
     steps: tuple[StepRow, ...] = ()
 
     @cached_property

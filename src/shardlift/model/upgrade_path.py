@@ -1,4 +1,4 @@
-"""Routes: several upgrades one after the other, where no single one leads from what runs to what is wanted."""
+"""Upgrade paths: several upgrades one after the other, where no single one leads from what runs to what is wanted."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from shardlift.model.wait import Wait
 
 @dataclass(frozen=True, slots=True)
 class PlannedHop:
-    """One hop of a route that was found: from `engine` `version` to `image`.
+    """One hop of a path that was found: from `engine` `version` to `image`.
 
     `rebuild` names the indices that the image does not open. They must be made again (reindexed) before this hop, on
     `engine` `version`.
@@ -32,7 +32,7 @@ class PlannedHop:
 
 
 class UpgradePathStatus(StrEnum):
-    """A route is RUNNING until its last hop has succeeded or somebody has given it up, also while it waits."""
+    """A path is RUNNING until its last hop has succeeded or somebody has given it up, also while it waits."""
 
     RUNNING = "RUNNING"
     SUCCESS = "SUCCESS"
@@ -49,12 +49,10 @@ class Hop:
 
 @dataclass(frozen=True, slots=True)
 class UpgradePath:
-    """Hops that were approved together; each becomes one task, once the one before it has succeeded.
+    """An UPGRADE job as clients see it: hops that become tasks, each once the one before it has succeeded.
 
-    `waits`: why the next hop has not begun, or the present one has failed; None while a task runs. `look_at`: when
-    Shardlift checks again whether the next hop may begin. `reindex`: Shardlift may rebuild indices between two hops, if
-    they are too old for the next one. Before its first hop, it waits until the path with the id `after` has succeeded,
-    and takes a `snapshot`.
+    `waits`: why the next hop has not begun, or the present one has failed; None while a task runs. `reindex`: Shardlift
+    may rebuild indices between two hops. `snapshot`: it takes one before the first hop.
     """
 
     id: str
@@ -63,18 +61,17 @@ class UpgradePath:
     status: UpgradePathStatus
     hops: tuple[Hop, ...]
     strategy: Strategy | None
-    agency: str
-    backup_check: bool
-    load_check: bool
     policy: Policy
     created_at: datetime
     ended_at: datetime | None = None
     waits: Wait | None = None
-    look_at: datetime | None = None
     reindex: bool = False
     snapshot: bool = False
-    batch_size: int = 1
-    after: str | None = None
+
+    @property
+    def look_at(self) -> datetime | None:
+        """When Shardlift tries the next hop again."""
+        return self.waits.until if self.waits else None
 
     @property
     def waiting_for(self) -> str | None:

@@ -24,6 +24,7 @@ from shardlift.server.css import moves as css_moves
 from shardlift.server.css import snapshots as css_snapshots
 from shardlift.server.css import upgrades as css_upgrades
 from shardlift.server.css.pages import DetailPages
+from shardlift.server.css.patience import PATIENCE_S
 from shardlift.server.docs import CSS_ERRORS, NATIVE_ERRORS, install_docs
 from shardlift.server.errors import NOT_PERMITTED, ApiError
 from shardlift.server.waiting import Waiting
@@ -56,6 +57,7 @@ def create_app(service: Service, *, clock: Clock | None = None) -> FastAPI:
     app.state.pages = Waiting(_PAGES_MAX, "pages of this person")
     app.state.is_page, app.state.error_page = page_errors.is_page, page_errors.error_page
     app.add_exception_handler(PageError, _page_error)
+    app.state.patience_s = PATIENCE_S
     app.state.detail_pages = DetailPages(service)
     app.state.renderings = Renderings(service.sessions)
     app.state.jobs, app.state.drafts = Cache(_REMEMBERED), Cache(_REMEMBERED)  # of `web.routes.jobs` and `adding`

@@ -1,7 +1,7 @@
-"""Long work that goes on after its request was answered: new clusters, deletions, rebuilt indices, downloads.
+"""Long work that goes on after its request was answered: new clusters, deletions, downloads.
 
 Operations live in the memory of the process that runs them. If that process ends, they end with it: they undo or leave
-what the next request for the same thing continues.
+what the next request for the same thing continues. Clients follow a REINDEX job as an operation, too.
 """
 
 from __future__ import annotations
@@ -9,20 +9,25 @@ from __future__ import annotations
 import asyncio
 import uuid
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from enum import StrEnum
+from typing import Any
 
 import structlog
 
 from shardlift.access.audit import FAILED, Act, Audit, acting, current_act
-from shardlift.errors import BusyError, NotFoundError, ShardliftError
+from shardlift.errors import BusyError, NotFoundError, ShardliftError, error_of
+from shardlift.model.job import Job, JobKind, JobStatus
+from shardlift.store.jobs import JobStore
+from shardlift.store.store import Store
 from shardlift.system.clock import Clock
 
 _RUNNING_MAX = 20
 _KEPT_MAX = 200
+_UNDONE_S = 150.0  # a job waits two minutes for a silent cluster
 
 _log = structlog.get_logger(__name__)
 
@@ -81,13 +86,25 @@ class Progress:
             raise ShardliftError("the server stopped during the download", remedy="repeat the request")
         self.operation = replace(self.operation, done_bytes=done, total_bytes=total or None)
 
-    def copied(self, done: int, total: int) -> None:
-        """Count the documents of a new index."""
-        self.operation = replace(self.operation, done_documents=done, total_documents=total)
-
     def created(self, cluster_id: str) -> None:
         """Name the new cluster."""
         self.operation = replace(self.operation, cluster_id=cluster_id)
+
+
+def operation_of(job: Job, subject: str) -> Operation:
+    """Return a REINDEX job as clients see it. An aborted one has failed."""
+    progress: Mapping[str, Any] = job.progress
+    running = Operation(job.id, "cluster.reindex", subject, job.created_at, **progress)
+    if job.status is JobStatus.SUCCESS:
+        return replace(running, status=OperationStatus.SUCCESS, ended_at=job.ended_at)
+    if job.status is JobStatus.RUNNING and job.error is None:
+        return running
+    error = _aborted() if job.error is None else error_of(job.error)
+    return replace(running, status=OperationStatus.FAILED, ended_at=job.ended_at, error=error)
+
+
+def _aborted() -> ShardliftError:
+    return ShardliftError("an operator aborted the operation", remedy="repeat the request to continue")
 
 
 Work = Callable[[Progress], Awaitable[None]]
@@ -96,7 +113,9 @@ Work = Callable[[Progress], Awaitable[None]]
 class Operations:
     """The operations of this process: those that run, and the newest that have ended."""
 
-    def __init__(self, audit: Audit, clock: Clock) -> None:
+    def __init__(self, audit: Audit, clock: Clock, store: Store) -> None:
+        self._store = store
+        self._jobs = JobStore(store.database)
         self._audit = audit
         self._clock = clock
         self._known: OrderedDict[str, Progress] = OrderedDict()
@@ -119,21 +138,33 @@ class Operations:
         """Return the operation once it has ended, or as it is after `wait_s`. Raises NotFoundError."""
         progress = self._known.get(operation_id)
         if progress is None:
-            raise NotFoundError(
-                f"no operation {operation_id!r} on this server",
-                field="operation",
-                value=operation_id,
-                remedy="repeat the request that began it: the server has started anew, or ended the operation long ago",
-            )
+            return await self._of_job(operation_id, wait_s)
         if wait_s > 0:
             with suppress(TimeoutError):
                 await asyncio.wait_for(progress.ended.wait(), wait_s)
         return progress.operation
 
+    async def _of_job(self, job_id: str, wait_s: float) -> Operation:
+        end_s, mark = self._clock.elapsed_s() + wait_s, None
+        while (job := await self._jobs.get(job_id)) is not None and job.kind is JobKind.REINDEX:
+            found = operation_of(job, (await self._store.cluster(job.cluster_id)).name)
+            if found.ended_at is not None or (left_s := end_s - self._clock.elapsed_s()) <= 0:
+                return found
+            mark = await self._store.database.wait_change(mark, left_s)
+        raise NotFoundError(
+            f"no operation {job_id!r} on this server",
+            field="operation",
+            value=job_id,
+            remedy="repeat the request that began it: the server has started anew, or ended the operation long ago",
+        )
+
     async def abort(self, operation_id: str) -> Operation:
         """End the operation, and return it once it has undone what it must. Raises NotFoundError."""
-        await self.show(operation_id)
-        progress = self._known[operation_id]
+        progress = self._known.get(operation_id)
+        if progress is None:
+            await self._of_job(operation_id, 0)
+            await self._jobs.abort(operation_id, self._clock.now())
+            return await self._of_job(operation_id, _UNDONE_S)
         if progress.task is not None and not progress.ended.is_set():
             progress.stopped = progress.aborted = True
             progress.task.cancel()
@@ -158,7 +189,7 @@ class Operations:
             error = None
         except asyncio.CancelledError:  # by `abort` or `close`, which wait for the record below
             if progress.aborted:
-                error = ShardliftError("an operator aborted the operation", remedy="repeat the request to continue")
+                error = _aborted()
             _log.warning("operation_stopped", action=progress.operation.action, subject=progress.operation.subject)
         except ShardliftError as failure:
             error = failure

@@ -3,26 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-import uuid
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, nullcontext, suppress
-from dataclasses import replace
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from shardlift.access.agencies import ACTION_OF, Agencies
+from shardlift.access.agencies import Agencies
 from shardlift.access.audit import Audit, note
 from shardlift.access.keys import Keys
 from shardlift.access.sessions import Sessions
 from shardlift.config.home import home_id
 from shardlift.config.settings import Settings
 from shardlift.errors import (
-    BusyError,
     DriverError,
     EngineError,
     NotFoundError,
-    RefusedError,
-    ShardliftError,
     UsageError,
 )
 from shardlift.execution.backend import Backend
@@ -37,26 +32,23 @@ from shardlift.model import (
     Image,
     Node,
     NodeSeen,
-    Plan,
-    Severity,
     Task,
     TaskKind,
-    TaskStatus,
     TrafficHook,
 )
+from shardlift.model.job import JobKind
 from shardlift.model.requests import (
     CreateCluster,
     Credentials,
-    Intent,
     Move,
     NodeState,
     Page,
     PolicyChange,
     Project,
     UpgradeRequest,
+    upgrade_intent,
 )
 from shardlift.planning.advice.runbook import Action, runbook
-from shardlift.planning.plan.batches import why_alone
 from shardlift.service.clusters.adoption import Adopted, Adoption
 from shardlift.service.clusters.creation import ClusterMaker, validate
 from shardlift.service.clusters.hooks import Hooks, HookSet
@@ -67,22 +59,24 @@ from shardlift.service.operations import Operation, Operations, Progress
 from shardlift.service.tasks.control import TaskControl
 from shardlift.service.tasks.node_work import NodeWork
 from shardlift.service.tasks.reindexing import IndexRebuilder
-from shardlift.service.tasks.upgrade_paths import Keep, UpgradePaths, upgrade_intent
+from shardlift.service.tasks.upgrade_paths import UpgradePaths
 from shardlift.service.tasks.upgrade_types import require_hands, require_type, targets
 from shardlift.store.audit import AuditStore
 from shardlift.store.database import Database
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import HookStore
+from shardlift.store.jobs import JobStore
 from shardlift.store.keys import KeyStore
-from shardlift.store.leases import Lease, Leases, despite_late_renewals
+from shardlift.store.leases import Leases, despite_late_renewals
 from shardlift.store.sessions import SessionStore
 from shardlift.store.snapshots import SnapshotStore
-from shardlift.store.store import Store, require_free, require_idle
+from shardlift.store.store import Store, require_idle
 from shardlift.system.clock import Clock
 from shardlift.text.printed import command
 from shardlift.watching.following import Follower
 from shardlift.watching.monitor import Monitor
 from shardlift.watching.presence import Presences
+from shardlift.work.admission import Admission, Patience, required_plan
 from shardlift.work.checking.check import check_intent, check_rules, require_checkable
 from shardlift.work.checking.reports import CheckReport
 from shardlift.work.checking.threads import in_thread_if_large
@@ -92,16 +86,10 @@ if TYPE_CHECKING:
     from shardlift.work.runner import Runner
 
 _WAIT_MAX_S = 60.0
-_WISHES = {
-    TaskKind.UPGRADING: "go to {image}",
-    TaskKind.AZ_MIGRATION: "change zones",
-    TaskKind.REPLACING: "have the node replaced",
-    TaskKind.REBOOTING: "have nodes restarted",
-}
 
 
 class Service:
-    """Accepts and answers all requests. Tasks run in the runner; clusters are created and deleted here."""
+    """Accepts and answers all requests. Tasks and jobs run in the runner; clusters are created and deleted here."""
 
     def __init__(self, database: Database, backend: Backend, settings: Settings, clock: Clock, owner: str) -> None:
         self.settings = settings
@@ -114,7 +102,7 @@ class Service:
         self.audit = Audit(
             AuditStore(database), clock, records_max=settings.audit_records_max, days=settings.audit_days
         )
-        self.operations = Operations(self.audit, clock)
+        self.operations = Operations(self.audit, clock, self.store)
         self.activities = Activities()
         self.image_files = ImageFiles(settings)
         # With a database of its own, this home has all clusters.
@@ -138,21 +126,26 @@ class Service:
             self.store, self.leases, backend, settings, clock, site=self.sites[1] if self.sites else ""
         )
         self.adoption = Adoption(self.store, backend, kept.encryption, clock, settings, held=self.leases.held)
-        self.rebuilder = IndexRebuilder(self.store, backend, clock, self.operations, self.leases.held)
+        self.admission = Admission(self.store, self.leases, backend, settings, clock, self.activities)
+        self.rebuilder = IndexRebuilder(self.store, backend, clock)
         self.snapshots = Snapshots(SnapshotStore(database), self.store, backend, clock, self.leases.held)
         self.upgrade_paths = UpgradePaths(
-            self.store, backend, clock, self._submit, self._control.abort, rebuilder=self.rebuilder,
-            snapshots=self.snapshots,
-        )  # fmt: skip
+            self.store, backend, clock, admission=self.admission, control=self._control, snapshots=self.snapshots
+        )
         self.spare_hosts = SpareHosts(self.store, backend, kept.encryption, self.leases.held)
-        self._node_work = NodeWork(self.store, backend, settings, clock, self.adoption, self.spare_hosts, self._submit)
+        self._node_work = NodeWork(
+            self.store, backend, settings, clock, self.adoption, self.spare_hosts, self.admission
+        )
         self.repairs = Repairs(self.store, backend, self.leases.held)
 
-    def runner(self, **more: Any) -> Runner:
-        """Return what runs the tasks of this service. `more`: options of `Runner`."""
-        from shardlift.work.runner import Runner  # noqa: PLC0415 - slow to import, and most commands run no task
+    def runner(self, kinds: Iterable[JobKind] = JobKind, **more: Any) -> Runner:
+        """Return what runs the tasks of this service, and its jobs of these kinds. `more`: options of `Runner`."""
+        from shardlift.work.jobs import Jobs  # noqa: PLC0415 - slow to import, and most commands run no task
+        from shardlift.work.runner import Runner  # noqa: PLC0415 - the same
 
-        return Runner(self.store, self.leases, backend=self.backend, settings=self.settings, clock=self.clock, **more)
+        jobs = Jobs(frozenset(kinds), JobStore(self.store.database), self.admission, self.snapshots, self.audit)
+        parts = {"backend": self.backend, "settings": self.settings, "clock": self.clock, "jobs": jobs, **more}
+        return Runner(self.store, self.leases, **parts)
 
     # projects and keys
 
@@ -323,16 +316,7 @@ class Service:
             with self.activities.recording(cluster.id):
                 return await check_intent(self.backend, self.clock, cluster, image, intent)
         _require_ssh(cluster, self.backend.hosts(cluster))
-        return await despite_late_renewals(lambda: self._rehearse(cluster, image, intent))
-
-    async def _rehearse(self, cluster: Cluster, image: Image, intent: Intent) -> CheckReport:
-        async with self._alone_on_hosts(cluster) as lease:
-            await require_idle(self.store.database, cluster)  # the end of the check would remove the image of a task
-            try:
-                await self.backend.hosts(cluster).prepare(image)
-                return await check_intent(self.backend, self.clock, cluster, image, intent)
-            finally:
-                await self._tidy_hosts(cluster, lease)
+        return await self.admission.rehearse(cluster, image, intent)
 
     async def runbook(self, request: UpgradeRequest) -> tuple[Action, ...]:
         """Return the upgrade as requests and commands for a person. Changes nothing, and raises as `upgrade`."""
@@ -341,7 +325,7 @@ class Service:
         report, rule_input = await check_rules(
             self.backend, self.clock, cluster, image, upgrade_intent(cluster, request)
         )
-        plan = _required_plan(cluster, image, report, TaskKind.UPGRADING)
+        plan = required_plan(cluster, image, report, TaskKind.UPGRADING)
         if any(node.spare for node in plan.nodes):
             raise UsageError(
                 "a runbook cannot have spare nodes, which only Shardlift adds",
@@ -351,8 +335,13 @@ class Service:
             )
         return await in_thread_if_large(rule_input.seen, runbook, rule_input, plan)
 
-    async def upgrade(self, request: UpgradeRequest, project_id: str | None = None) -> Task:
-        """Check the upgrade, then store it as a RUNNING task. Of two requests at once, one gets BusyError."""
+    async def upgrade(
+        self, request: UpgradeRequest, project_id: str | None = None, *, patience: Patience | None = None
+    ) -> Task:
+        """Check the upgrade, then store it as a RUNNING task. Of two requests at once, one gets BusyError.
+
+        Without `patience`, it returns only once all hosts are prepared.
+        """
         cluster = await self.cluster(request.cluster_id, project_id)
         note("upgrade", project_id=cluster.project_id, cluster_id=cluster.id)
         cluster = await self.adoption.refreshed(cluster)
@@ -362,11 +351,13 @@ class Service:
         hosts = self.backend.hosts(cluster)
         require_hands(cluster, hosts, request.policy, request.strategy or cluster.strategy)
         await self.upgrade_paths.require_none(cluster)
-        return await self._submit(cluster, image, upgrade_intent(cluster, request), self.store.add_task)
+        task = await self.admission.admit(cluster, image, upgrade_intent(cluster, request), patience=patience)
+        note("upgrade", task_id=task.id)
+        return task
 
-    async def move(self, request: Move, project_id: str | None = None) -> Task:
+    async def move(self, request: Move, project_id: str | None = None, *, patience: Patience | None = None) -> Task:
         """Check a change of zones, a replacement or a restart, then store it as a RUNNING task."""
-        return await self._node_work.begin(await self.cluster(request.cluster_id, project_id), request)
+        return await self._node_work.begin(await self.cluster(request.cluster_id, project_id), request, patience)
 
     async def check_move(self, request: Move, project_id: str | None = None) -> CheckReport:
         """Check what `move` would do. Changes nothing."""
@@ -374,59 +365,6 @@ class Service:
         require_checkable(cluster)
         with self.activities.recording(cluster.id):
             return await self._node_work.check(cluster, request)
-
-    async def _submit(self, cluster: Cluster, image: Image, intent: Intent, keep: Keep) -> Task:
-        require_free(cluster)
-        task = await despite_late_renewals(lambda: self._admit(cluster, image, intent, keep))
-        note(ACTION_OF[intent.kind], task_id=task.id)
-        return await self.store.task(task.id)
-
-    async def _admit(self, cluster: Cluster, image: Image, intent: Intent, keep: Keep) -> Task:
-        async with self._alone_on_hosts(cluster) as lease:
-            try:
-                # First of all: a wrong digest or a missing archive must not appear while a node is down.
-                if intent.installs:
-                    await self.backend.hosts(cluster).prepare(image)
-                rehearse = intent.installs and intent.rehearse is not False
-                task = await self._checked(cluster, image, replace(intent, rehearse=rehearse))
-            except (ShardliftError, asyncio.CancelledError):
-                await self._tidy_hosts(cluster, lease)
-                raise
-            if lease is not None:
-                lease.check()
-                lease.over = True  # the work on hosts is done, and a request that began again would meet its own task
-            await keep(task)
-        return task
-
-    @asynccontextmanager
-    async def _alone_on_hosts(self, cluster: Cluster) -> AsyncIterator[Lease | None]:
-        """Let no other request prepare hosts over SSH at the same time: their rehearsals would end each other."""
-        async with self.leases.held(cluster.id) if self.backend.hosts(cluster).inspects else nullcontext() as lease:
-            with self.activities.recording(cluster.id):
-                yield lease
-
-    async def _tidy_hosts(self, cluster: Cluster, lease: Lease | None) -> None:
-        """Remove the image from hosts over SSH, unless a task has begun that needs it, or the lease is in doubt."""
-        if lease is None:
-            return
-        with suppress(BusyError, DriverError):
-            await require_idle(self.store.database, cluster)
-            if lease.certain():
-                await self.backend.hosts(cluster).tidy(key="no-task")
-
-    async def _checked(self, cluster: Cluster, image: Image, intent: Intent) -> Task:
-        """Return the new task. Raises RefusedError if a rule forbids it."""
-        report, rule_input = await check_rules(self.backend, self.clock, cluster, image, intent)
-        plan = _required_plan(cluster, image, report, intent.kind)
-        if intent.needs_batches and len(plan.batches) == len(plan.nodes) > 1:
-            raise UsageError(
-                f"batch_size is {intent.batch_size}, but no two nodes can stop together: {why_alone(rule_input)}",
-                field="batch_size",
-                value=intent.batch_size,
-                remedy="leave it out; `shardlift docs strategies#batches` says when nodes form a batch",
-            )
-        plan = replace(plan, balancing_max_s=self.settings.rejoin_timeout_s)
-        return self._new_task(cluster, intent, plan)
 
     async def tasks(
         self, cluster_id: str, *, kind: TaskKind | None = None, start: int = 1, limit: int = 10
@@ -484,38 +422,6 @@ class Service:
         note(action, project_id=task.project_id, cluster_id=task.cluster_id, task_id=task.id)
         await change(task)
         return await self.task(task_id)
-
-    def _new_task(self, cluster: Cluster, intent: Intent, plan: Plan) -> Task:
-        return Task(
-            id=str(uuid.uuid4()),
-            cluster_id=cluster.id,
-            project_id=cluster.project_id,
-            kind=intent.kind,
-            status=TaskStatus.RUNNING,
-            image_id=plan.image_id,
-            strategy=plan.strategy,
-            plan=plan,
-            agency=intent.agency,
-            created_at=self.clock.now(),
-            ended_at=None,
-            execute_times=1,
-            revision=1,
-            bytes_moved=0,
-            policy=intent.policy,
-            at_rest=True,
-        )
-
-
-def _required_plan(cluster: Cluster, image: Image, report: CheckReport, kind: TaskKind) -> Plan:
-    """Return the plan. Raises RefusedError if a rule forbids it."""
-    if report.plan is None:
-        wish = _WISHES[kind].format(image=image.reference)
-        raise RefusedError(f"cluster {cluster.name} cannot {wish} now", report.blocking, remedy=_remedies(report))
-    return report.plan
-
-
-def _remedies(report: CheckReport) -> str:
-    return "; ".join(dict.fromkeys(finding.remedy for finding in report.findings if finding.severity is Severity.BLOCK))
 
 
 def _may_delete(cluster: Cluster) -> None:

@@ -23,6 +23,8 @@ _SCRIPT_S, _REBOOT_S = 5.0, 40.0
 class SimDriver(Machines, Provisioner):
     """The driver of one world."""
 
+    prepares_at_once = True
+
     def __init__(self, world: World, interceptor: Interceptor | None = None) -> None:
         self._world = world
         self._interceptor = interceptor or NoInterceptor()

@@ -14,6 +14,7 @@ from pydantic import TypeAdapter
 from sqlalchemy import Column, Row, Select, Table, Text, cast, select
 
 from shardlift.model import Cluster, Node, Plan, Policy, StepRow, Task, Version, Wait, WaitKind, Window, paused
+from shardlift.model.requests import UpgradeRequest
 
 T = TypeVar("T")
 
@@ -78,7 +79,7 @@ def wait_to_text(waits: Wait | None) -> str | None:
 
 
 def wait_from(text: str | None, until: datetime | None) -> Wait | None:
-    """Return the wait of a task or an upgrade path. Earlier versions stored a text for people."""
+    """Return the wait of a task or a job. Earlier versions stored a text for people."""
     if text is None:
         return None
     waits = Wait.from_progress(json.loads(text)) if text.startswith("{") else _earlier_wait(text)
@@ -127,3 +128,13 @@ def policy_from(data: Mapping[str, Any]) -> Policy:
     windows = tuple(Window.parse(text) for text in data.get("windows", ()))
     policy: Policy = _adapter(Policy).validate_python({**data, "windows": windows})
     return policy
+
+
+def request_to_json(request: UpgradeRequest) -> dict[str, object]:
+    document: dict[str, object] = _adapter(UpgradeRequest).dump_python(request, mode="json", exclude={"policy"})
+    return document | {"policy": policy_to_json(request.policy)}
+
+
+def request_from(data: Mapping[str, Any]) -> UpgradeRequest:
+    request: UpgradeRequest = _adapter(UpgradeRequest).validate_python({**data, "policy": policy_from(data["policy"])})
+    return request

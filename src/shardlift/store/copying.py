@@ -14,11 +14,13 @@ from typing import Any
 from sqlalchemy import Connection, Row, String, Table, collate, delete, func, insert, select, text, update
 
 from shardlift.hosts.kinds import CREATED_KINDS
-from shardlift.model import TaskStatus, UpgradePathStatus, Wait, WaitKind
+from shardlift.model import TaskStatus, Wait, WaitKind
+from shardlift.model.job import JobStatus
 from shardlift.store import schema
 from shardlift.store.codec import wait_to_text
 from shardlift.store.database import Database, StoreError
-from shardlift.store.tables import audit_chain, cluster, metadata, route, route_hop, session, task
+from shardlift.store.earlier_paths import move_routes
+from shardlift.store.tables import audit_chain, cluster, job, metadata, session, task
 
 _BATCH = 500
 # Both kinds of database then sort texts by their bytes.
@@ -120,12 +122,13 @@ def hold_work(connection: Connection, now: datetime) -> tuple[str, ...]:
         waits = wait_to_text(Wait(WaitKind.PAUSE, reason, {"task_id": task_id}))
         held = {"paused": True, "at_rest": True, "aborting": False, "hold_until": None, "waiting_for": waits}
         connection.execute(update(task).where(task.c.id == task_id).values(**held, revision=task.c.revision + 1))
-    # A path whose newest task has succeeded would begin the next hop by itself.
-    waiting = select(route_hop.c.route_id).join(task).where(running | (task.c.status == str(TaskStatus.FAILED)))
+    # Each other job would begin a hop, or rebuild an index, by itself.
+    waiting = select(task.c.id).where(running | (task.c.status == str(TaskStatus.FAILED)))
+    move_routes(connection)
     connection.execute(
-        update(route)
-        .where(route.c.status == str(UpgradePathStatus.RUNNING), route.c.id.not_in(waiting))
-        .values(status=str(UpgradePathStatus.ABORTED), ended_at=now, waiting_for=None, look_at=None)
+        update(job)
+        .where(job.c.status == JobStatus.RUNNING, job.c.task_id.is_(None) | job.c.task_id.not_in(waiting))
+        .values(status=JobStatus.ABORTED, ended_at=now, rebuilds=[], waiting_for=None, look_at=None)
     )
     connection.execute(delete(session))  # people may have signed out since
     return ids

@@ -22,6 +22,14 @@ class StoreError(ShardliftError):
     code = "store"
 
 
+class StalledError(StoreError):
+    """The database has taken no write for a while. That may pass by itself."""
+
+
+STALL_S = 30.0
+"""For how long a request waits for a database that takes no write."""
+
+
 class Database(ABC):
     """`read` and `write` each run one transaction.
 

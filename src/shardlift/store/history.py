@@ -1,4 +1,4 @@
-"""The end of history: tasks and upgrade paths that ended long ago."""
+"""The end of history: tasks and jobs that ended long ago."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ from sqlalchemy import delete, func, or_, select
 
 from shardlift.model import TaskStatus
 from shardlift.store.database import Database
-from shardlift.store.tables import route, route_hop, setting_change, task
+from shardlift.store.tables import job, setting_change, task
 
 _AT_ONCE = 20  # tasks in one transaction: each has up to 13,000 sub-steps, and leases wait meanwhile
 
 
 async def forget_before(database: Database, before: datetime) -> int:
-    """Delete the tasks and upgrade paths that ended before this time. Return the number of these tasks.
+    """Delete the tasks and jobs that ended before this time. Return the number of these tasks.
 
-    A cluster keeps its newest task, those whose changes are not restored, and those of an upgrade path that stays. It
+    A cluster keeps its newest task, those whose changes are not restored, and those since a job that stays. It
     also keeps all tasks after such a one, because they decide whether it may be retried.
     """
     other, newest = task.alias(), select(func.max(task.c.sequence)).group_by(task.c.cluster_id)
@@ -25,7 +25,7 @@ async def forget_before(database: Database, before: datetime) -> int:
         other.c.ended_at >= before,
         other.c.sequence.in_(newest),
         other.c.id.in_(select(setting_change.c.task_id).where(setting_change.c.restored.is_(False))),
-        other.c.id.in_(select(route_hop.c.task_id)),
+        select(job.c.id).where(job.c.cluster_id == other.c.cluster_id, job.c.created_at <= other.c.created_at).exists(),
     )
     first = (
         select(other.c.cluster_id, func.min(other.c.sequence).label("sequence"))
@@ -36,7 +36,7 @@ async def forget_before(database: Database, before: datetime) -> int:
     old = select(task.c.id).join(first, first.c.cluster_id == task.c.cluster_id)
     old = old.where(task.c.sequence < first.c.sequence).order_by(task.c.sequence).limit(_AT_ONCE)
     async with database.write() as connection:
-        await connection.execute(delete(route).where(route.c.ended_at < before))
+        await connection.execute(delete(job).where(job.c.ended_at < before, job.c.status != "RUNNING"))
     count = 0
     while True:  # ends with the last old task
         async with database.write() as connection:

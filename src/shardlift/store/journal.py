@@ -15,8 +15,9 @@ from shardlift.errors import FencedError
 from shardlift.model import Node, Policy, StepStatus, SubStep, TaskStatus, Wait
 from shardlift.store.codec import from_row, policy_from, wait_to_text
 from shardlift.store.database import Database
-from shardlift.store.leases import SPARE, Lease
+from shardlift.store.leases import Lease
 from shardlift.store.tables import UtcTime, cluster, node, recovery, setting_change, step, task
+from shardlift.store.turns import SPARE
 
 # Built once, because every journal write uses them. PostgreSQL needs the lock: after a plain SELECT, an old write could
 # commit after a new claim. Renewals of leases do not wait for it. SQLite's write transactions are exclusive, so
@@ -258,6 +259,10 @@ class Journal:
     async def mark_active(self, task_id: str) -> None:
         """Record that the task works on a node again. Call this before you change anything."""
         await self._control(task_id, at_rest=False, hold_until=None, waiting_for=None)
+
+    async def prepared(self, task_id: str) -> None:
+        """Record that all hosts are prepared, and that no rule about them blocks."""
+        await self._control(task_id, to_prepare=None, waiting_for=None)
 
     async def waiting(self, task_id: str, waits: Wait | None) -> None:
         """Record why the task does not start the next node."""

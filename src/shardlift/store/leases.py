@@ -1,4 +1,4 @@
-"""Cluster leases: at most one process acts on a cluster (invariant 2). Turns: which clusters it may work on now.
+"""Cluster leases: at most one process acts on a cluster (invariant 2).
 
 The lease is in the row of the CLUSTER. If each task had one, two tasks could act on one cluster at once.
 
@@ -13,31 +13,24 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass
-from datetime import datetime
 from functools import partial
 from typing import Any, TypeVar
 
 import structlog
-from sqlalchemy import Float, Integer, Select, Subquery, bindparam, case, func, or_, select, update
+from sqlalchemy import select, update
 
 from shardlift.errors import BusyError, FencedError, ShardliftError
-from shardlift.store.database import Database
-from shardlift.store.tables import UtcTime, cluster, setting_change, task
+from shardlift.store.database import STALL_S, Database, StalledError
+from shardlift.store.tables import cluster
+from shardlift.store.turns import LEASE_COLUMNS, WITH_WORK, due_values, turn_time
 from shardlift.system.clock import Clock
 
-# The kind of a row in the undo log that describes a spare node: its name, and the whole node as JSON.
-SPARE = "spare"
-HOSTS = "hosts"
-KEPT_FOR_RETRY = (SPARE, HOSTS)
-"""Kinds of changes that stay while a failed task can be retried: its spare nodes, and its files on hosts."""
 _log = structlog.get_logger(__name__)
 # The owner trusts its lease only for this share of the time, because clocks can run at different speeds.
 _TRUSTED = 0.75
-# On a busy machine, others can lock SQLite for longer than one statement waits. Afterwards, the lease ends by itself.
-_RELEASE_TRIES = 4
 # While its renewal is late, the owner reads the row this often. Whoever takes such a lease waits until it has done so.
 _LATE_LOOK_S, _TAKEOVER_WAIT_S = 0.1, 0.5
 _RELEASED_S, _CLAIM_POLL_S = 3.0, 0.5
@@ -47,84 +40,18 @@ _STILL_OURS = "SELECT 1 FROM cluster WHERE id = :id AND epoch = :epoch AND lease
 _T = TypeVar("_T")
 
 
-_COLUMNS = (cluster.c.id, cluster.c.lease_owner, cluster.c.lease_until, cluster.c.epoch)
-
-
-_NOW = bindparam("now", type_=UtcTime)
-_NOW_S = bindparam("now_s", type_=Float)
-
-
-def turn_time(now: datetime) -> dict[str, object]:
-    """Return the parameters of all statements that contain `TURNS`."""
-    return {"now": now, "now_s": now.timestamp()}
-
-
-def _turns() -> Subquery[Any]:
-    """Select (task id, cluster id, project id, `begun`, `place`) of each RUNNING task that only waits for its turn.
-
-    `place` counts from 1 in each project and site. Tasks that a process works on come first, so that no half-upgraded
-    node waits. Then come the oldest. A task that is idle, because it is paused or waits for its window, has no place.
-    """
-    begun = or_(task.c.aborting, task.c.at_rest.is_(False), cluster.c.lease_until >= _NOW_S)
-    order = (case((begun, 0), else_=1), task.c.sequence)
-    return (
-        select(
-            task.c.id.label("task_id"),
-            task.c.cluster_id,
-            task.c.project_id,
-            begun.label("begun"),
-            func.row_number().over(partition_by=(task.c.project_id, cluster.c.site), order_by=order).label("place"),
-        )
-        .join(cluster, cluster.c.id == task.c.cluster_id)
-        .where(
-            task.c.status == "RUNNING",
-            or_(
-                task.c.aborting,
-                task.c.at_rest.is_(False),
-                task.c.paused.is_(False) & or_(task.c.hold_until.is_(None), task.c.hold_until <= _NOW),
-            ),
-        )
-    ).subquery()
-
-
-# Built once, because runners and readers of tasks use it often.
-TURNS = _turns()
-
-
-def _with_work() -> Select[Any]:
-    unfinished = select(task.c.id).where(task.c.cluster_id == cluster.c.id, task.c.status == "RUNNING").exists()
-    left = (
-        select(setting_change.c.id)
-        .join(task, task.c.id == setting_change.c.task_id)
-        .where(setting_change.c.cluster_id == cluster.c.id, setting_change.c.restored.is_(False))
-        # Once someone aborts a failed task, we must revert these, too.
-        .where(or_(setting_change.c.kind.not_in(KEPT_FOR_RETRY), task.c.status != "FAILED", task.c.aborting))
-        .exists()
-    )
-    return (
-        select(*_COLUMNS, TURNS.c.begun)
-        .join(TURNS, TURNS.c.cluster_id == cluster.c.id, isouter=True)
-        .where(or_(TURNS.c.place <= bindparam("project_max", type_=Integer), TURNS.c.begun, ~unfinished & left))
-        .order_by(TURNS.c.place.nulls_first(), cluster.c.id)
-        .limit(1000)
-    )
-
-
-# Built once, because runners use it after every change.
-_WITH_WORK = _with_work()
-
-
 @dataclass(frozen=True, slots=True)
 class Work:
     """Clusters with a free lease and some work to do now, the oldest task first.
 
     `interrupted`: a process had begun to work on a node. `next_end_s`: when the first lease of another process ends
-    unless it is renewed, by the clock's `elapsed_s`.
+    unless it is renewed, by the clock's `elapsed_s`. `with_job`: those on which a job is due.
     """
 
     interrupted: tuple[str, ...]
     others: tuple[str, ...]
     next_end_s: float
+    with_job: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,13 +112,21 @@ Held = Callable[[str], AbstractAsyncContextManager[Lease]]
 
 
 async def despite_late_renewals(work: Callable[[], Awaitable[_T]]) -> _T:
-    """Do work that takes a lease, and begin it again if a late renewal has stopped it. It must bear being repeated."""
-    for _ in range(_LATE_MAX):
+    """Do work that takes a lease, and begin it again if a late renewal or a stalled database has stopped it.
+
+    It must bear being repeated.
+    """
+    late, stalled_s = 0, math.inf
+    while True:  # ends after so many late renewals, or so long a stall
         try:
             return await work()
-        except LateRenewalError as error:
+        except (LateRenewalError, StalledError) as error:
+            now_s = asyncio.get_running_loop().time()
+            late += isinstance(error, LateRenewalError)
+            stalled_s = min(stalled_s, now_s) if isinstance(error, StalledError) else stalled_s
+            if late > _LATE_MAX or now_s - stalled_s > STALL_S:
+                raise
             _log.warning("the request begins again", error=error.message)
-    return await work()
 
 
 class Leases:
@@ -217,7 +152,7 @@ class Leases:
         self._lease_s = lease_s
         self._renew_s = renew_s
         self._project_max = project_max
-        self._with_work = _WITH_WORK if sites is None else _WITH_WORK.where(cluster.c.site.in_(sites))
+        self._with_work = WITH_WORK if sites is None else WITH_WORK.where(cluster.c.site.in_(sites))
         self._seen: dict[str, _Sighting] = {}
         self._kept: dict[str, tuple[Lease, asyncio.Task[Any]]] = {}
         self._renewing: asyncio.Task[None] | None = None
@@ -227,12 +162,13 @@ class Leases:
         work = await self.work()
         return (*work.interrupted, *work.others)
 
-    async def work(self) -> Work:
-        """Look for work: a RUNNING task whose turn it is (`TURNS`), or a change of an ended task that we must revert.
+    async def work(self, kinds: Collection[str] | None = None) -> Work:
+        """Look for work: a RUNNING task whose turn it is (`TURNS`), a change to revert, or a due job of these kinds.
 
         While a task is paused or waits, its changes stay.
         """
-        values = {**turn_time(self._clock.now()), "project_max": self._project_max}
+        now = self._clock.now()
+        values = {**turn_time(now), **due_values(now, kinds), "project_max": self._project_max}
         async with self._database.read(urgent=True) as connection:
             rows = (await connection.execute(self._with_work, values)).all()
         # Keep the sightings of other clusters: `claim` may wait for a dead owner's lease meanwhile.
@@ -243,6 +179,7 @@ class Leases:
             interrupted=tuple(one for one, begun in free.items() if begun),
             others=tuple(one for one, begun in free.items() if not begun),
             next_end_s=min(held, default=math.inf) + self._lease_s,
+            with_job=frozenset(row.id for row in rows if row.job_due),
         )
 
     async def claim(self, cluster_id: str) -> Lease | None:
@@ -255,7 +192,7 @@ class Leases:
     async def claim_all(self, cluster_ids: Sequence[str]) -> list[Lease]:
         """Take, in one transaction, those of the leases that `claim` would get."""
         before_s = self._clock.elapsed_s()
-        query = select(*_COLUMNS).where(cluster.c.id.in_(cluster_ids)).order_by(cluster.c.id).with_for_update()
+        query = select(*LEASE_COLUMNS).where(cluster.c.id.in_(cluster_ids)).order_by(cluster.c.id).with_for_update()
         async with self._database.write(alone=False, urgent=True) as connection:
             rows = (await connection.execute(query)).all()
             free = {row.id: row for row in rows if self._free(row)}
@@ -389,10 +326,8 @@ class Leases:
             renewing.cancel()
             with suppress(asyncio.CancelledError):
                 await renewing
-        for _ in range(1 if self._database.shared else _RELEASE_TRIES):
-            with suppress(ShardliftError):
-                await self.release(lease)
-                break
+        with suppress(ShardliftError):  # then the lease ends by itself
+            await self.release(lease)
 
     async def _renew_kept(self, renew_s: float) -> None:
         """Renew all leases that are kept. The bodies of lost ones end."""

@@ -21,7 +21,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, create_async_en
 
 from shardlift.errors import BusyError, UsageError
 from shardlift.store import schema
-from shardlift.store.database import Database, StoreError
+from shardlift.store.database import Database, StalledError, StoreError
 from shardlift.store.tables import audit_chain, metadata
 
 _log = structlog.get_logger(__name__)
@@ -279,7 +279,9 @@ class _StoreErrors:
             ) from None
         # Callers handle all other errors, such as a violated constraint.
         if isinstance(cause, TimeoutError):
-            raise StoreError(f"the database did not answer within {_ANSWER_S} s", remedy=_REMEDY) from error
+            raise StalledError(f"the database did not answer within {_ANSWER_S} s", remedy=_REMEDY) from error
+        if isinstance(cause, psycopg.errors.LockNotAvailable):
+            raise StalledError(f"the database reports an error: {_sentence(cause)}", remedy=_REMEDY) from error
         if isinstance(
             cause, (psycopg.OperationalError, psycopg.InterfaceError, psycopg.InternalError, PoolTimeoutError)
         ):

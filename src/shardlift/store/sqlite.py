@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -17,7 +17,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, create_async_en
 
 from shardlift.config.home import rename, retire_database
 from shardlift.errors import UsageError
-from shardlift.store.database import Database, StoreError
+from shardlift.store.database import STALL_S, Database, StoreError
 from shardlift.store.sqlite_schema import (
     BUSY_TIMEOUT_S,
     copy_file,
@@ -68,10 +68,11 @@ class SqliteDatabase(Database):
     @asynccontextmanager
     async def write(self, *, alone: bool = True, urgent: bool = False) -> AsyncIterator[AsyncConnection]:
         del alone, urgent  # they all are
+        until_s = asyncio.get_running_loop().time() + STALL_S
         with _StoreErrors():
             async with self._turn, self._engine.connect() as plain:
                 connection = await plain.execution_options(**{_WRITE: True})
-                async with connection.begin():
+                async with _begun(connection, until_s):
                     yield connection
         await self._wake()
 
@@ -108,6 +109,21 @@ class SqliteDatabase(Database):
     async def close(self) -> None:
         self._watch.close()
         await super().close()
+
+
+@asynccontextmanager
+async def _begun(connection: AsyncConnection, until_s: float) -> AsyncIterator[None]:
+    """Run a transaction. If another program has the lock, wait for it until then, by the time of the event loop."""
+    async with AsyncExitStack() as stack:
+        while True:  # ends by the clock
+            try:
+                await stack.enter_async_context(connection.begin())
+                break
+            except (sqlite3.OperationalError, DatabaseError) as error:
+                if "is locked" not in str(error) or asyncio.get_running_loop().time() >= until_s:
+                    raise
+            await asyncio.sleep(_LOOK_TIMEOUT_S)
+        yield
 
 
 class _Connection(sqlite3.Connection):
@@ -159,6 +175,12 @@ def _on_connect(connection: Any, _record: object) -> None:
         f"busy_timeout={BUSY_TIMEOUT_S * 1000}",
     ):
         cursor.execute(f"PRAGMA {pragma}")
+    cursor.close()
+
+
+def _never_wait(connection: Any, _record: object) -> None:
+    cursor = connection.cursor()
+    cursor.execute("PRAGMA busy_timeout=0")
     cursor.close()
 
 
@@ -248,6 +270,8 @@ def connect(path: Path, opener: Callable[[], SynchronousConnection] | None = Non
     more: dict[str, Any] = {"connect_args": {"factory": _Connection}} if opener is None else {"creator": opener}
     engine = create_async_engine(f"sqlite+aiosqlite:///{path}", **more)
     event.listen(engine.sync_engine, "connect", _on_connect)
+    if opener is not None:  # its wait for a lock would hold up the thread in which the lock's holder runs
+        event.listen(engine.sync_engine, "connect", _never_wait)
     event.listen(engine.sync_engine, "begin", _on_begin)
     return SqliteDatabase(engine, path)
 

@@ -22,8 +22,8 @@ from shardlift.model import (
     Task,
     TaskKind,
     TaskStatus,
-    UpgradePathStatus,
 )
+from shardlift.model.job import JobKind
 from shardlift.store.codec import (
     cluster_from,
     node_from,
@@ -32,13 +32,14 @@ from shardlift.store.codec import (
     policy_to_json,
     spare_from,
     to_row,
+    wait_to_text,
     with_text_of,
 )
 from shardlift.store.database import Database
 from shardlift.store.history import give_space_back
-from shardlift.store.leases import SPARE, TURNS, turn_time
-from shardlift.store.tables import cluster, node, project, route, setting_change, step, task
+from shardlift.store.tables import cluster, job, node, project, setting_change, step, task
 from shardlift.store.task_reader import TaskReader, whole
+from shardlift.store.turns import ACTIVE_JOB, SPARE, TURNS, turn_time
 from shardlift.text.printed import command
 
 _TASKS, _NODES = with_text_of(task.c.plan), with_text_of(node.c.roles)
@@ -307,7 +308,7 @@ class Store:
                         fail_message=None,
                         # A retry also resumes a paused task.
                         paused=False,
-                        at_rest=False,
+                        at_rest=task.c.to_prepare.is_not(None),
                         hold_until=None,
                         waiting_for=None,
                         execute_times=task.c.execute_times + 1,
@@ -417,7 +418,7 @@ async def insert_task(connection: AsyncConnection, new: Task) -> None:
         for sub in SubStep
     ]
     values = to_row(task, new, plan=plan_to_json(new.plan), policy=policy_to_json(new.policy))
-    await connection.execute(insert(task).values(values))
+    await connection.execute(insert(task).values(values | {"waiting_for": wait_to_text(new.between_nodes)}))
     await connection.execute(insert(step), rows)
 
 
@@ -516,8 +517,8 @@ async def _require_idle(connection: AsyncConnection, found: Cluster) -> None:
             value=found.name,
             remedy=f"wait for the end of the task, or run `{command('shardlift task abort {} --watch', task_id)}`",
         )
-    path = select(route.c.id).where(route.c.cluster_id == found.id, route.c.status == str(UpgradePathStatus.RUNNING))
-    if await connection.scalar(path) is not None:
+    kinds = set(await connection.scalars(select(job.c.kind).where(job.c.cluster_id == found.id, ACTIVE_JOB)))
+    if JobKind.UPGRADE in kinds:
         raise BusyError(
             f"cluster {found.name} is busy: an upgrade path runs on it",
             field="cluster",

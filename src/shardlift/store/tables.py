@@ -274,6 +274,8 @@ task = Table(
     Column("at_rest", Boolean, nullable=False, server_default=false()),
     Column("hold_until", UtcTime),
     Column("waiting_for", Text),
+    # While it is set, a constraint keeps the task `at_rest`. So an older process cannot begin it.
+    Column("to_prepare", String(16)),
     Index("ix_task_of_cluster", "cluster_id", "kind", "sequence"),
     Index("ix_task_newest", "cluster_id", "sequence"),
     # At most one running task per cluster, even if many people submit one at once.
@@ -286,7 +288,38 @@ task = Table(
     ),
 )
 
-# Upgrade paths: several hops that someone has started together. Each becomes a task after the success of the last one.
+_ACTIVE = text("status = 'RUNNING' AND NOT aborting")
+# A `model.job.Job`. `task_id` is the last of `task_ids`. No foreign keys: `history.py` keeps the tasks of a job, and a
+# job ends if the one that it comes `after` is gone.
+job = Table(
+    "job",
+    metadata,
+    Column("sequence", Integer, primary_key=True, autoincrement=True),
+    Column("id", String(36), nullable=False, unique=True),
+    Column("cluster_id", ForeignKey("cluster.id", ondelete="CASCADE"), nullable=False, index=True),
+    Column("project_id", String(32), nullable=False),
+    Column("kind", String(16), nullable=False),
+    Column("status", String(16), nullable=False),
+    Column("request", JSON, nullable=False),
+    Column("images", JSON, nullable=False),
+    Column("task_ids", JSON, nullable=False),
+    Column("task_id", String(36)),
+    Column("rebuilds", JSON, nullable=False),
+    Column("reindex", Boolean, nullable=False),
+    Column("snapshot", Boolean, nullable=False),
+    Column("after", String(36)),
+    Column("aborting", Boolean, nullable=False),
+    Column("waiting_for", Text),
+    Column("look_at", UtcTime),
+    Column("progress", JSON, nullable=False),
+    Column("error", JSON(none_as_null=True)),
+    Column("act", JSON, nullable=False),
+    Column("created_at", UtcTime, nullable=False),
+    Column("ended_at", UtcTime),
+    Index("uq_job_running", "cluster_id", "kind", unique=True, sqlite_where=_ACTIVE, postgresql_where=_ACTIVE),
+)
+
+# Upgrade paths of earlier releases, which may still work on the same PostgreSQL (`earlier_paths.py`).
 route = Table(
     "route",
     metadata,

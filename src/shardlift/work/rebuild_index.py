@@ -97,6 +97,17 @@ class Reindexing:
                 raise
             raise ShardliftError(f"{error.message}; {left.message}", remedy=left.remedy) from error
 
+    async def give_up(self, wanted: Rebuild) -> None:
+        """Leave the index as it was before, if a process has left it half-built. Raises if that fails."""
+        new = None if wanted.new is None else await self._engine.indices.read(wanted.new)
+        old = None if new is None else await self._engine.indices.read(wanted.index)
+        if old is None or new is None or not replaces(new, old):
+            return
+        if new.data_stream is not None and old.data_stream is None:  # clients use the new one already
+            await self._act.delete(old.name)
+        elif error := await self._undo(old.name, new.name, blocked=bool(mark_of(new).get("blocked"))):
+            raise error
+
     async def _begun(self, old: IndexBody, name: str) -> IndexBody | None:
         """Return the new index that an earlier process has made, if it can be used. Deletes one that cannot."""
         new = await self._engine.indices.read(name)

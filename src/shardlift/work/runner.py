@@ -1,4 +1,4 @@
-"""Finds clusters with unfinished work, leases each of them, and runs their tasks to the end."""
+"""Finds clusters with unfinished work, leases each of them, and runs their tasks and jobs."""
 
 from __future__ import annotations
 
@@ -19,12 +19,14 @@ from shardlift.execution.executor import Event, Executor, RelocatedError
 from shardlift.execution.load_balancer import ClusterLoadBalancer
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import Cluster, Task, TaskStatus, Wait, WaitKind
+from shardlift.model.job import JobKind
 from shardlift.store.encryption import Encryption, EncryptionError
 from shardlift.store.hooks import HookStore
 from shardlift.store.journal import Journal
 from shardlift.store.leases import LateRenewalError, Lease, Leases
 from shardlift.store.store import Store
 from shardlift.system.clock import Clock
+from shardlift.work.jobs import Jobs
 from shardlift.work.unreachable import UnreachableClusters
 
 _log = structlog.get_logger(__name__)
@@ -50,6 +52,7 @@ class Runner:
     """Works on up to `clusters_max` clusters at once, each under its own cluster lease.
 
     `rest_s`: the shortest time between two looks for work. `mine`: whether this runner may lease a cluster, by its id.
+    `jobs`: those that it advances; None for none.
     """
 
     def __init__(
@@ -63,6 +66,7 @@ class Runner:
         observer: Callable[[Event], None] = lambda _event: None,
         rest_s: float = _REST_S,
         mine: Callable[[str], bool] = lambda _cluster_id: True,
+        jobs: Jobs | None = None,
     ) -> None:
         self._store = store
         self._leases = leases
@@ -72,6 +76,7 @@ class Runner:
         self._observer = observer
         self._rest_s = rest_s
         self._mine = mine
+        self._jobs = jobs
         self._drives: dict[str, asyncio.Task[None]] = {}
         self._not_before_s: dict[str, float] = {}
         self._back_off_s: dict[str, float] = {}
@@ -103,7 +108,7 @@ class Runner:
     async def _claim_work(self) -> float:
         """Lease clusters that have work, and begin it. Returns the `next_end_s` of the other leases."""
         self._drives = {cluster: drive for cluster, drive in self._drives.items() if not drive.done()}
-        work = await self._leases.work()
+        work = await self._leases.work(None if self._jobs is None else self._jobs.kinds)
         interrupted = [one for one in work.interrupted if self._may_begin(one)]
         others = [one for one in work.others if self._may_begin(one)]
         if self._store.database.shared:  # other processes look at the same moment, and get some too
@@ -112,16 +117,16 @@ class Runner:
             others = [others[at] for at in sorted(chosen)]
         # Half-upgraded nodes do not wait for a free place.
         room = max(self._settings.clusters_max - len(self._drives) - len(interrupted), 0)
-        await self._begin([*interrupted, *others[:room]])
+        await self._begin([*interrupted, *others[:room]], work.with_job)
         return work.next_end_s
 
-    async def _begin(self, cluster_ids: list[str]) -> None:
+    async def _begin(self, cluster_ids: list[str], with_job: frozenset[str]) -> None:
         """Lease the clusters, a few at once. The work on all of them begins afterwards, so that it delays no lease."""
         leased = asyncio.Event()
         try:
             for first in range(0, len(cluster_ids), _LEASED_AT_ONCE):
                 for lease in await self._leases.claim_all(cluster_ids[first : first + _LEASED_AT_ONCE]):
-                    drive = self._drive(lease, leased)
+                    drive = self._drive(lease, leased, self._jobs if lease.cluster_id in with_job else None)
                     self._drives[lease.cluster_id] = asyncio.create_task(drive, name=f"drive {lease.cluster_id}")
         finally:
             leased.set()
@@ -135,11 +140,11 @@ class Runner:
         await self._claim_work()
         await asyncio.gather(*self._drives.values())
 
-    async def _drive(self, lease: Lease, begin: asyncio.Event) -> None:
-        """Run the cluster's unfinished tasks, restore settings that are left, and return the lease."""
+    async def _drive(self, lease: Lease, begin: asyncio.Event, jobs: Jobs | None) -> None:
+        """Do the cluster's work, and return the lease. `jobs`: None unless one is due."""
         cluster_id = lease.cluster_id
         try:
-            await self._hold(lease, begin)
+            await self._hold(lease, begin, jobs)
             self._back_off_s.pop(cluster_id, None)
             self._left_out.pop(cluster_id, None)
         except _LeftOutError as error:
@@ -158,13 +163,13 @@ class Runner:
             _log.exception("work on the cluster failed, trying again later", cluster=cluster_id)
             self._back_off(cluster_id)
 
-    async def _hold(self, lease: Lease | None, begin: asyncio.Event) -> None:
+    async def _hold(self, lease: Lease | None, begin: asyncio.Event, jobs: Jobs | None) -> None:
         """Work under the lease. If only a late renewal has stopped the work, take the lease again, and go on."""
         while lease is not None:
             try:
                 async with self._leases.kept(lease, self._settings.cluster_lease_renew_s):
                     await begin.wait()
-                    await self._work(lease)
+                    await (self._work(lease) if jobs is None else self._work_with_jobs(lease, jobs))
             except LateRenewalError as error:
                 _log.warning("work on the cluster begins again", cluster=lease.cluster_id, error=error.message)
                 lease = await self._leases.claim(lease.cluster_id)
@@ -177,7 +182,22 @@ class Runner:
         self._not_before_s[cluster_id] = self._clock.elapsed_s() + pause_s
         self._back_off_s[cluster_id] = pause_s * 2
 
+    async def _work_with_jobs(self, lease: Lease, jobs: Jobs) -> None:
+        """Rebuild indices before a task, because they refuse writes meanwhile. Begin a hop after all other work.
+
+        The lease ends afterwards, so the task of that hop waits for its turn like any other.
+        """
+        await jobs.advance_due(lease, JobKind.REINDEX)
+        try:
+            if not await self._store.running_tasks(lease.cluster_id):  # the next round finds out whose turn it is
+                await self._work(lease)
+        except (_LeftOutError, EngineError, DriverError):
+            await jobs.advance_due(lease, JobKind.UPGRADE)  # it ends, or its rules say what is in the way
+            raise
+        await jobs.advance_due(lease, JobKind.UPGRADE)
+
     async def _work(self, lease: Lease) -> None:
+        """Run the cluster's unfinished tasks, and revert the changes that ended ones have left."""
         while True:  # each node moves once
             with suppress(RelocatedError):
                 return await self._work_at(await self._store.cluster(lease.cluster_id), lease)

@@ -25,7 +25,7 @@ from shardlift.hosts.protocol import Provisioner, able
 from shardlift.model import FREQUENCIES, Cluster, Snapshot, SnapshotSeen, SnapshotSettings, SnapshotState, parse_period
 from shardlift.model.backups import REPOSITORY, Mount, own_repository
 from shardlift.model.values import listed
-from shardlift.store.leases import Held
+from shardlift.store.leases import Held, Lease
 from shardlift.store.snapshots import AutomaticSnapshots, Note, SnapshotStore
 from shardlift.store.store import Store, require_free
 from shardlift.system.clock import Clock
@@ -94,6 +94,12 @@ class Snapshots:
         note("snapshot.create", subject=name)
         async with self._acting(cluster) as engine:
             return await self._create(cluster, engine, name, indices, Note(description))
+
+    async def create_under(self, lease: Lease, cluster: Cluster, name: str, description: str) -> Snapshot:
+        """Start a snapshot of all indices, for a job that holds the lease. Raises as `create` does."""
+        async with self._backend.engine(cluster) as engine:
+            lease.check()
+            return await self._create(cluster, engine, name, "", Note(description))
 
     async def delete(self, cluster: Cluster, ref: str) -> None:
         """Delete a snapshot, given by id or name. One that runs is stopped.

@@ -6,13 +6,14 @@ import asyncio
 import uuid
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 
+from shardlift.background.loops import Loops, running
 from shardlift.config.settings import Settings
 from shardlift.execution.executor import Event
 from shardlift.model import (
@@ -164,6 +165,14 @@ class Lab:
             await self.service.leases.reap("test:")
             raise
         return (await self.service.tasks(self.cluster.id)).items[0]
+
+    async def advance(self) -> None:
+        """Advance the jobs that are due, each until it waits or has begun a hop."""
+        await self.service.runner().finish()
+
+    def working(self) -> AbstractAsyncContextManager[None]:
+        """Run tasks and jobs during the block, as a server does."""
+        return running(self.service, self.service.runner(), Loops.RUNNER)
 
     def runner(self, observer: Observer = lambda _event: None) -> Runner:
         service = self.service

@@ -7,12 +7,13 @@ from typing import Annotated
 import typer
 
 from shardlift.cli.connection.client import Client, Document
-from shardlift.cli.connection.session import client_of
+from shardlift.cli.connection.session import client_of, session_of
 from shardlift.cli.display.operations import finished
 from shardlift.cli.display.output import AsJson, print_findings, print_json, print_table, say, stderr
 from shardlift.cli.display.questions import confirm
 from shardlift.cli.options.common import ClusterRef
 from shardlift.errors import RefusedError
+from shardlift.model.job import JobKind
 from shardlift.text.printed import command
 from shardlift.text.readable import size
 
@@ -42,7 +43,9 @@ def reindex(
             confirm(
                 f"Rebuild these {count} indices?", f"this deletes {count} old indices after it has copied them", again
             )
-        _run(client, client.post("clusters", cluster, "reindex", body={"image": image}))
+        cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
+        with session_of(context).working(cluster_id, [JobKind.REINDEX]):
+            _run(client, client.post("clusters", cluster, "reindex", body={"image": image}))
         done = True
     if as_json:
         print_json(plan | {"done": done})

@@ -6,7 +6,7 @@ import asyncio
 import signal
 import socket
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Collection, Coroutine
 from contextlib import AsyncExitStack, suppress
 from importlib import import_module
 from typing import Any, TypeVar
@@ -19,6 +19,7 @@ from shardlift.cli.connection.client import MEANWHILE_S
 from shardlift.cli.connection.home_server import own_server, user_name
 from shardlift.cli.display.output import say
 from shardlift.config.settings import load_settings
+from shardlift.model.job import JobKind
 from shardlift.server import native
 from shardlift.server.backends import open_home_service
 from shardlift.server.bare_app import bare_app
@@ -89,9 +90,10 @@ class InProcess:
     def sleep(self, seconds: float) -> None:
         self._run(asyncio.sleep(seconds))
 
-    def begin_work(self, cluster_id: str, *, path: bool) -> None:
-        """Run the cluster's tasks from now on, and with `path` also the next hops of its upgrade path."""
-        self._work = self._run(_Work.begun(self._service, cluster_id, path=path))
+    def begin_work(self, cluster_id: str, kinds: Collection[JobKind]) -> None:
+        """Run the cluster's tasks from now on, and its jobs of these kinds."""
+        self._work = _Work(self._service, cluster_id, kinds)
+        self._run(self._work.begin())
 
     def finish_work(self) -> None:
         """Restore what ended tasks have changed."""
@@ -158,19 +160,16 @@ class _Work:
     The cluster lease decides which process acts. If a server starts meanwhile, it waits for the lease.
     """
 
-    def __init__(self, service: Service, cluster_id: str) -> None:
+    def __init__(self, service: Service, cluster_id: str, kinds: Collection[JobKind]) -> None:
         self._service = service
         self._cluster_id = cluster_id
-        self._runner = service.runner(mine=self._mine)
-        self._jobs: list[asyncio.Task[None]] = []
+        self._runner = service.runner(kinds, mine=self._mine)
+        self._loops = AsyncExitStack()
 
-    @classmethod
-    async def begun(cls, service: Service, cluster_id: str, *, path: bool) -> _Work:
-        work = cls(service, cluster_id)
-        work._jobs.append(asyncio.create_task(work._runner.run()))
-        if path:
-            work._jobs.append(asyncio.create_task(service.upgrade_paths.run(mine=work._mine)))
-        return work
+    async def begin(self) -> None:
+        from shardlift.background.loops import Loops, running  # noqa: PLC0415 - slow to import, like the runner
+
+        await self._loops.enter_async_context(running(self._service, self._runner, Loops.RUNNER))
 
     def _mine(self, cluster_id: str) -> bool:
         return cluster_id == self._cluster_id and own_server(self._service.settings.home) is None
@@ -184,6 +183,4 @@ class _Work:
             )
 
     async def stop(self) -> None:
-        for job in self._jobs:
-            job.cancel()
-        await asyncio.gather(*self._jobs, return_exceptions=True)
+        await self._loops.aclose()

@@ -18,7 +18,10 @@ from shardlift.config.home import as_owner, default_home, home_named
 from shardlift.errors import UsageError
 
 if TYPE_CHECKING:  # at run time they are imported where they are needed: most commands only ask a server
+    from collections.abc import Collection
+
     from shardlift.cli.connection.in_process import InProcess
+    from shardlift.model.job import JobKind
     from shardlift.model.requests import Credentials
 
 HERE = (
@@ -41,7 +44,7 @@ class Home:
         self._folder = folder
         self._alone = alone
         self._here: InProcess | None = None
-        self._cluster: tuple[str, bool] | None = None
+        self._cluster: tuple[str, Collection[JobKind]] | None = None
 
     def served(self) -> bool:
         """Return whether a server does the work."""
@@ -61,11 +64,11 @@ class Home:
         (self._here.sleep if self._here else time.sleep)(seconds)
 
     @contextmanager
-    def working(self, cluster_id: str, *, path: bool = False) -> Iterator[None]:
-        """Run the cluster's tasks while no server does; with `path`, also the next hops of its upgrade path."""
-        self._cluster = (cluster_id, path)
+    def working(self, cluster_id: str, kinds: Collection[JobKind] = ()) -> Iterator[None]:
+        """Run the cluster's tasks while no server does, and its jobs of these kinds."""
+        self._cluster = (cluster_id, kinds)
         if self._here is not None:
-            self._here.begin_work(cluster_id, path=path)
+            self._here.begin_work(cluster_id, kinds)
         try:
             yield
             if self._here is not None:
@@ -86,7 +89,7 @@ class Home:
             self._here = InProcess()
             if self._cluster is not None:  # the server has ended meanwhile
                 say(HERE)
-                self._here.begin_work(self._cluster[0], path=self._cluster[1])
+                self._here.begin_work(*self._cluster)
         return self._here
 
 
@@ -115,9 +118,9 @@ class Session:
         return not isinstance(self._application, Home) or self._application.served()
 
     @contextmanager
-    def working(self, cluster_id: str, *, path: bool = False) -> Iterator[None]:
+    def working(self, cluster_id: str, kinds: Collection[JobKind] = ()) -> Iterator[None]:
         """Run the cluster's tasks while no server does (see `Home.working`)."""
-        with self._application.working(cluster_id, path=path) if isinstance(self._application, Home) else nullcontext():
+        with self._application.working(cluster_id, kinds) if isinstance(self._application, Home) else nullcontext():
             yield
 
     def close(self) -> None:

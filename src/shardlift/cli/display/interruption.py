@@ -11,6 +11,7 @@ from shardlift.cli.display.output import say
 from shardlift.cli.display.progress import changes, task_view
 from shardlift.errors import ShardliftError
 from shardlift.model import StepStatus, TaskStatus
+from shardlift.model.job import JobKind
 from shardlift.model.wait import FOR_PEOPLE
 from shardlift.summary.phase import Absence
 from shardlift.text.readable import some
@@ -19,7 +20,7 @@ from shardlift.text.readable import some
 @contextmanager
 def working(session: Session, cluster_id: str, *, path: bool = False) -> Iterator[None]:
     """Run the cluster's tasks while no server does. A second Ctrl-C ends this at once."""
-    with session.working(cluster_id, path=path):
+    with session.working(cluster_id, [JobKind.UPGRADE] if path else []):
         try:
             yield
         except KeyboardInterrupt:

@@ -22,7 +22,7 @@ from shardlift.text.printed import printable
 
 AGENT = "/usr/local/sbin/shardlift-host"
 PART_BYTES = 16 * 1024**2  # as in shell/files.sh
-_REHEARSED_S = 360.0  # the agent itself gives up after 240 s, and unpacks a package before
+_REHEARSED_S = 660.0  # the agent waits 300 s for another one, unpacks a package, and gives up after 240 s
 # /run belongs to root, and is empty after a reboot.
 _UPLOAD = """umask 077 && mkdir -p "${1%/*}" && cat >"$1.new" || exit
 test "$(sha256sum <"$1.new" | cut -c 1-64)" = "$2" && mv "$1.new" "$1" || exit 1"""

@@ -116,10 +116,12 @@ class RemoteHosts(Units, Machines):
 
     async def move_in(self, node: Node, host: NewHost, *, key: str, zone: str | None) -> None:
         move, release = await self._move(node, host, zone), self.release(node)
-        await move.settle(key)
-        rehearsal = await self.agent(at(node, host.address)).rehearse(
-            self.unit(node), str(release.engine), str(release.version), {}
-        )
+        with doing(node.name, f"installs {release.version} on {host.name}"):
+            await move.settle(key)
+        with doing(node.name, f"starts a copy of {node.name} on {host.name}"):
+            rehearsal = await self.agent(at(node, host.address)).rehearse(
+                self.unit(node), str(release.engine), str(release.version), {}
+            )
         served = {int(address.rpartition(":")[2]): certificate for address, certificate in rehearsal.served}
         nodes = _settings(await self._files(self._others(node))) | {node.name: move.settings}
         found = await move.findings(await move.footprint(), nodes, served)

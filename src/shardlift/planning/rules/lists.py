@@ -88,6 +88,14 @@ PLAN_RULES: tuple[Rule, ...] = (
     readiness.certificates_valid,
 )
 
+# Those of them that say nothing until the hosts are prepared. The plan does not depend on them.
+HOST_RULES: tuple[Rule, ...] = (
+    hosts.plugins_available,
+    hosts.hosts_ready,
+    hosts.target_starts,
+    next_start.node_can_start,
+)
+
 # What only an upgrade asks: the others go to no other version, and their nodes come back with the same engine.
 _UPGRADES_ONLY = frozenset(
     {hosts.target_differs, hosts.version_hop_allowed, hosts.hosts_ready, hosts.target_starts, *_READINESS}
@@ -148,6 +156,11 @@ def check_plan(rule_input: RuleInput) -> tuple[Finding, ...]:
     """Return all findings about the whole plan, in the order of the rules."""
     assert rule_input.node is None, "the question is about the whole cluster"
     return _ask(tuple(rule for rule in PLAN_RULES if _asked(rule, rule_input.kind)), rule_input)
+
+
+def check_hosts(rule_input: RuleInput) -> tuple[Finding, ...]:
+    """Return all findings about prepared hosts."""
+    return _ask(tuple(rule for rule in HOST_RULES if _asked(rule, rule_input.kind)), rule_input)
 
 
 def _asked(rule: Rule, kind: TaskKind) -> bool:

@@ -215,7 +215,7 @@ def jvm_options_fit(rule_input: RuleInput) -> Iterator[Finding]:
     file.
     """
     ready, target, members = rule_input.seen.readiness, rule_input.image, rule_input.seen.members
-    if ready is None or not rule_input.operated or rule_input.hosts:  # there, Shardlift itself adapts the file
+    if ready is None or rule_input.translates:
         return
     for old in refused_options(target.engine, target.version):
         first = target.engine is EngineKind.OPENSEARCH, old.refused[target.engine]

@@ -137,7 +137,7 @@ def _removed_from_indices(rule_input: RuleInput, indices: Mapping[str, list[str]
 
 def _removed_from_files(rule_input: RuleInput, ready: Readiness) -> Iterator[Finding]:
     """The nodes list the settings of their files, with those that they have added themselves."""
-    file, translated = f"{rule_input.image.engine}.yml", not rule_input.operated or bool(rule_input.hosts)
+    file, translated = f"{rule_input.image.engine}.yml", rule_input.translates
     files = _users((host.node, _with_values(host.settings)) for host in ready.hosts)
     for key, nodes, removed in _removed(rule_input, files):
         stops = removed.decide and translated

@@ -44,7 +44,7 @@ class RuleInput:
     and Shardlift does not evacuate them first. `operated`: somebody else works on the hosts. So nodes keep
     their disks, and Shardlift neither translates configuration files nor chooses a Java. `hosts`: what the host of each
     node reports, by the node's name; empty if Shardlift cannot ask there. `new_hosts`: the host to which a node moves.
-    `reboots`: each host reboots while its node is stopped.
+    `reboots`: each host reboots while its node is stopped. `hosts_later`: Shardlift asks the hosts after these rules.
     """
 
     seen: Observation
@@ -73,6 +73,12 @@ class RuleInput:
     reboots: bool = False
     node_plan: NodePlan | None = None
     holds_replicas: bool = False
+    hosts_later: bool = False
+
+    @property
+    def translates(self) -> bool:
+        """Whether Shardlift itself fits the configuration files to the target."""
+        return not self.operated or bool(self.hosts) or self.hosts_later
 
     @property
     def zone_attribute(self) -> str:

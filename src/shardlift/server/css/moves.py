@@ -15,6 +15,7 @@ from shardlift.server.auth.callers import CssCluster, Located
 from shardlift.server.bodies import css_parsed
 from shardlift.server.css import schemas, strict
 from shardlift.server.css.earlier import agency_of
+from shardlift.server.css.patience import patience_of
 from shardlift.server.docs import body_of
 from shardlift.server.errors import (
     BAD_AZ,
@@ -61,7 +62,7 @@ async def update_az(
         strict.check_zones(found.cluster, request)
     await found.service.agencies.permit(found.project_id, agency, TaskKind.AZ_MIGRATION)
     try:
-        await found.service.move(request, found.project_id)
+        await found.service.move(request, found.project_id, patience=patience_of(http))
     except DriverError as error:
         raise ApiError(UNSUPPORTED, css_error(error).detail) from None
     except UsageError as error:
@@ -98,16 +99,16 @@ async def replace_node(
     await found.service.agencies.permit(found.project_id, agency or "", TaskKind.REPLACING)
     request = ReplaceRequest(found.cluster.id, node.id, migrate_data=migrate_data == "true", agency=agency or "")
     try:
-        await _move(found, request)
+        await _move(http, found, request)
     except BusyError:
         if not await _under_way(found, node.name):
             raise
 
 
-async def _move(found: Located, request: ReplaceRequest | RestartRequest) -> None:
+async def _move(http: Request, found: Located, request: ReplaceRequest | RestartRequest) -> None:
     """Begin the task. What this cluster cannot do answers CSS.5140."""
     try:
-        await found.service.move(request, found.project_id)
+        await found.service.move(request, found.project_id, patience=patience_of(http))
     except (UsageError, DriverError) as error:
         if isinstance(error, UsageError) and error.field != "cluster":
             raise
@@ -120,11 +121,11 @@ async def _under_way(found: Located, node: str) -> bool:
     return bool(newest) and newest[0].status is TaskStatus.RUNNING and newest[0].total == (node,)
 
 
-async def _restart(found: CssCluster) -> None:
+async def _restart(http: Request, found: CssCluster) -> None:
     """Restarts all nodes, or the given ones, one by one. Refused if a shard would have no started copy meanwhile."""
     asked = css_parsed(schemas.RestartBody, found.body, required=False)
     request = RestartRequest(found.cluster.id, by=asked.type, value=asked.value)
-    await _move(found, request)
+    await _move(http, found, request)
 
 
 # Clients use both versions and both spellings. Here all of them do the same, a rolling restart.

@@ -20,6 +20,7 @@ from shardlift.server.css import schemas, strict
 from shardlift.server.css.documents import ImageInfo, ImageList, UpgradeDetailPage
 from shardlift.server.css.earlier import agency_of, type_of
 from shardlift.server.css.pages import DetailPages, image_of
+from shardlift.server.css.patience import patience_of
 from shardlift.server.css.schemas import Limit, Offset, Start
 from shardlift.server.docs import body_of
 from shardlift.server.errors import (
@@ -107,7 +108,7 @@ async def upgrade_core(
     found: CssCluster,
     inst_type: Annotated[str, Path(description="`all`: an upgrade takes every node")],
 ) -> None:
-    """Checks everything first; when the empty 200 leaves, the task exists and its status is RUNNING."""
+    """With the empty 200, the task exists and is RUNNING. If the hosts need more than 50 s, the task prepares them."""
     if inst_type != "all":
         raise ApiError(BAD_NODE_TYPE, "inst_type must be all: an upgrade takes every node.")
     asked = css_parsed(schemas.UpgradeCoreBody, found.body)
@@ -171,13 +172,13 @@ async def retry_upgrade_task(
 
 async def _begin(request: Request, found: Located, one_by_one: UpgradeRequest, batch_size: int) -> None:
     """Begin the upgrade in batches if that is possible. Otherwise begin it node by node, and log why."""
-    strategy, reason = found.cluster.strategy, ""
+    strategy, reason, patience = found.cluster.strategy, "", patience_of(request)
     if strategy is Strategy.DRAIN and request.app.state.emulation is not None:
         strategy = Strategy.AUTO  # there, `drain` is the default, and nobody's choice
     if batch_size > 1 and strategy.keeps_data:
         in_batches = replace(one_by_one, strategy=strategy, batch_size=batch_size, needs_batches=True)
         try:
-            await found.service.upgrade(in_batches, found.project_id)
+            await found.service.upgrade(in_batches, found.project_id, patience=patience)
         except UsageError as error:
             if error.field != "batch_size":
                 raise
@@ -186,7 +187,7 @@ async def _begin(request: Request, found: Located, one_by_one: UpgradeRequest, b
             return
     elif batch_size > 1:
         reason = f"batch_size is {batch_size}, but the cluster's strategy {strategy} stops one node at a time"
-    await found.service.upgrade(one_by_one, found.project_id)
+    await found.service.upgrade(one_by_one, found.project_id, patience=patience)
     if reason:
         remedy = "`shardlift docs strategies#batches` says when nodes form a batch"
         _log.warning("no_batches", cluster=found.cluster.name, reason=reason, remedy=remedy)

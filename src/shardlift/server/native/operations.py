@@ -49,7 +49,7 @@ async def show_operation(
         Annotated[int, Field(ge=0, le=60)], Whole, Query(description="Wait so many seconds for its end")
     ] = 0,
 ) -> OperationDocument:
-    """Only for administrators. An operation is known to the server that runs it, until that server ends."""
+    """Only for administrators. Only the server that runs it knows an operation, unless it rebuilds indices."""
     operations = caller.service.operations
     found = await operations.show(operation_id)
     if wait_s > 0 and found.ended_at is None:

@@ -21,8 +21,9 @@ from shardlift.service.tasks.moves import ZONE
 from shardlift.simulator.clusters import layout
 from shardlift.store.codec import spare_from
 from shardlift.store.journal import Journal
-from shardlift.store.leases import SPARE, Lease, Leases, despite_late_renewals
+from shardlift.store.leases import Lease, Leases, despite_late_renewals
 from shardlift.store.store import Store, begin_removal, require_available, require_idle, set_created
+from shardlift.store.turns import SPARE
 from shardlift.system.clock import Clock
 from shardlift.text.printed import command
 

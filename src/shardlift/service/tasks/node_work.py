@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 import structlog
 
+from shardlift.access.agencies import ACTION_OF
 from shardlift.access.audit import note
 from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
@@ -18,21 +19,19 @@ from shardlift.model.requests import Intent, MigrateRequest, Move
 from shardlift.service.clusters.adoption import Adoption
 from shardlift.service.clusters.spare_hosts import SpareHosts
 from shardlift.service.tasks import moves
-from shardlift.service.tasks.upgrade_paths import Keep
 from shardlift.service.tasks.upgrade_types import require_hands
 from shardlift.store.store import Store, require_free
 from shardlift.system.clock import Clock
+from shardlift.work.admission import Admission, Patience
 from shardlift.work.checking.check import check_intent
 from shardlift.work.checking.reports import CheckReport
-
-Submit = Callable[[Cluster, Image, Intent, Keep], Awaitable[Task]]
 
 _log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True)
 class NodeWork:
-    """Checks such a request, and begins it. `submit`: checks the cluster itself, and stores the task."""
+    """Checks such a request, and begins it."""
 
     _store: Store
     _backend: Backend
@@ -40,9 +39,9 @@ class NodeWork:
     _clock: Clock
     _adoption: Adoption
     _spare: SpareHosts
-    _submit: Submit
+    _admission: Admission
 
-    async def begin(self, cluster: Cluster, request: Move) -> Task:
+    async def begin(self, cluster: Cluster, request: Move, patience: Patience | None) -> Task:
         note(moves.ACTIONS[type(request)], project_id=cluster.project_id, cluster_id=cluster.id)
         cluster = await self._adoption.refreshed(cluster)
         if isinstance(request, MigrateRequest):
@@ -52,7 +51,9 @@ class NodeWork:
         intent = moves.intent_of(cluster, request, self._spare_hosts(cluster))
         require_free(cluster)  # before the image is chosen: a running task changes it
         await self._require_possible(cluster, intent)
-        return await self._submit(cluster, self._image_of(cluster, intent), intent, self._store.add_task)
+        task = await self._admission.admit(cluster, self._image_of(cluster, intent), intent, patience=patience)
+        note(ACTION_OF[intent.kind], task_id=task.id)
+        return task
 
     async def check(self, cluster: Cluster, request: Move) -> CheckReport:
         cluster = await self._adoption.refreshed(cluster, keep=False)

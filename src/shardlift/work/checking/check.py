@@ -9,8 +9,20 @@ from dataclasses import replace
 from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, RefusedError
 from shardlift.execution.backend import Backend
-from shardlift.hosts.protocol import Provisioner
-from shardlift.model import Cluster, Finding, Forecast, Image, Observation, Severity, TaskKind
+from shardlift.execution.preparation import host_reports
+from shardlift.hosts.protocol import Hosts, Provisioner
+from shardlift.model import (
+    Cluster,
+    Finding,
+    Forecast,
+    HostReport,
+    Image,
+    NewHost,
+    Observation,
+    Plan,
+    Severity,
+    TaskKind,
+)
 from shardlift.model.requests import Intent
 from shardlift.planning.advice.blocked_copies import not_asked_finding, refused_findings
 from shardlift.planning.paths.versions import breaking_changes
@@ -19,7 +31,6 @@ from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.snapshots import last_snapshots
 from shardlift.store.store import require_free
 from shardlift.system.clock import Clock
-from shardlift.work.checking.host_reports import host_reports
 from shardlift.work.checking.move_check import foreseen, surveyed
 from shardlift.work.checking.observation import observe
 from shardlift.work.checking.reports import CheckReport, FileChange
@@ -45,20 +56,36 @@ async def check_intent(backend: Backend, clock: Clock, cluster: Cluster, image: 
     return (await check_rules(backend, clock, cluster, image, intent))[0]
 
 
-async def check_rules(
+async def check_before_hosts(
     backend: Backend, clock: Clock, cluster: Cluster, image: Image, intent: Intent
 ) -> tuple[CheckReport, RuleInput]:
-    """Return what `check_intent` returns, and the rule input."""
-    async with backend.engine(cluster) as engine:
-        # Of other clusters, only the engine can read certificates with a password.
-        readiness = intent.kind is TaskKind.UPGRADING or not isinstance(backend.hosts(cluster), Provisioner)
-        seen = await _seen(engine, cluster, backend.clock(cluster, clock), readiness=readiness)
-        rule_input = await _rule_input(seen, backend, cluster, image, intent)
-        plan, forecast, findings = await in_thread_if_large(rule_input.seen, plan_and_forecast, rule_input)
-        if plan is not None:
-            plan = replace(plan, zones=intent.zones)
-        if plan is not None and forecast is not None:
-            findings += await _refused_moves(engine, rule_input, forecast)
+    """Return what `check_rules` returns, as far as the cluster itself decides it.
+
+    It only asks the hosts to which nodes move, because the plan has their addresses.
+    """
+    rule_input, plan, forecast, findings = await _planned(
+        backend, clock, cluster, image, intent, reports={}, new_hosts=None
+    )
+    blocked = any(finding.severity is Severity.BLOCK for finding in findings)
+    return CheckReport(
+        cluster.id, image.id, rule_input.strategy, findings, None if blocked else plan, forecast
+    ), rule_input
+
+
+async def check_rules(
+    backend: Backend,
+    clock: Clock,
+    cluster: Cluster,
+    image: Image,
+    intent: Intent,
+    *,
+    reports: Mapping[str, HostReport] | None = None,
+    new_hosts: Mapping[str, NewHost] | None = None,
+) -> tuple[CheckReport, RuleInput]:
+    """Return what `check_intent` returns, and the rule input. `reports`, `new_hosts`: what hosts have said already."""
+    rule_input, plan, forecast, findings = await _planned(
+        backend, clock, cluster, image, intent, reports=reports, new_hosts=new_hosts
+    )
     moves = await foreseen(backend.hosts(cluster), rule_input, intent, plan)
     findings += moves.findings
     if any(finding.severity is Severity.BLOCK for finding in findings):
@@ -73,6 +100,35 @@ async def check_rules(
         breaking_changes(running, image),
     )  # fmt: skip
     return report, rule_input
+
+
+async def _planned(
+    backend: Backend,
+    clock: Clock,
+    cluster: Cluster,
+    image: Image,
+    intent: Intent,
+    *,
+    reports: Mapping[str, HostReport] | None,
+    new_hosts: Mapping[str, NewHost] | None,
+) -> tuple[RuleInput, Plan | None, Forecast | None, tuple[Finding, ...]]:
+    hosts = backend.hosts(cluster)
+    async with backend.engine(cluster) as engine:
+        # Of other clusters, only the engine can read certificates with a password.
+        readiness = intent.kind is TaskKind.UPGRADING or not isinstance(hosts, Provisioner)
+        seen = await _seen(engine, cluster, backend.clock(cluster, clock), readiness=readiness)
+        rule_input = replace(
+            await _rule_input(seen, hosts, cluster, image, intent),
+            new_hosts=new_hosts or await surveyed(hosts, cluster, seen, intent),
+            hosts=await host_reports(hosts, cluster, image, intent) if reports is None else reports,
+            hosts_later=reports == {} and hosts.inspects and not intent.policy.operated,
+        )
+        plan, forecast, findings = await in_thread_if_large(seen, plan_and_forecast, rule_input)
+        if plan is not None:
+            plan = replace(plan, zones=intent.zones)
+        if plan is not None and forecast is not None:
+            findings += await _refused_moves(engine, rule_input, forecast)
+    return rule_input, plan, forecast, findings
 
 
 def _file_changes(diffs: Mapping[str, tuple[str, ...]]) -> tuple[FileChange, ...]:
@@ -92,9 +148,7 @@ async def _seen(engine: Engine, cluster: Cluster, clock: Clock, *, readiness: bo
         ) from error
 
 
-async def _rule_input(seen: Observation, backend: Backend, cluster: Cluster, image: Image, intent: Intent) -> RuleInput:
-    driver = backend.hosts(cluster)
-    new_hosts = await surveyed(driver, cluster, seen, intent)
+async def _rule_input(seen: Observation, driver: Hosts, cluster: Cluster, image: Image, intent: Intent) -> RuleInput:
     return RuleInput(
         seen=seen,
         cluster=cluster,
@@ -112,9 +166,7 @@ async def _rule_input(seen: Observation, backend: Backend, cluster: Cluster, ima
         spreads=intent.zones is not None and intent.zones.spreads,
         batch_size=intent.batch_size,
         operated=intent.policy.operated or not isinstance(driver, Provisioner),
-        hosts=await host_reports(driver, cluster, image, intent),
         reboots=intent.policy.reboot,
-        new_hosts=new_hosts,
     )
 
 

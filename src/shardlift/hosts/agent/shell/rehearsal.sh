@@ -22,7 +22,7 @@ rehearsed() { # yes|no|unknown CAUSE: the answer
 }
 
 rehearsal_possible() {
-    for tool in ip nsenter openssl setpriv ss; do
+    for tool in flock ip nsenter openssl setpriv ss; do
         command -v $tool >/dev/null || rehearsed unknown "this host lacks the program $tool"
     done
     case $home$conf$data in *[!A-Za-z0-9/_.@-]*) rehearsed unknown "the paths of $unit contain unusual characters" ;; esac
@@ -37,7 +37,10 @@ rehearse() {
     case $kind in archive*) data=${data:-$(readlink -f -- "$home")/data} ;; *) data=${data:-/var/lib/$product} ;; esac
     mkdir -p "$STATE"
     rehearsal_possible
-    systemctl stop 'shardlift-rehearsal-*' 2>/dev/null # of a lost connection
+    # One whose caller has left goes on. Its end would remove our files, and its success spares us the work.
+    exec 7>"$REHEARSED.lock"
+    flock -w $((REHEARSAL_SECONDS + 60)) 7 || fail "another rehearsal does not end on this host" "see which with ps, and end it"
+    systemctl stop 'shardlift-rehearsal-*' 2>/dev/null # of an agent that was killed
     rm -rf "$REHEARSAL"
     mkdir -p "$REHEARSAL/config" "$REHEARSAL/data/logs"
     trap 'systemctl stop "$copy" 2>/dev/null; rm -rf "$REHEARSAL" "/run/systemd/system/${rights-none}"' EXIT

@@ -25,7 +25,6 @@ from shardlift.server.web.views.history import LIMITS, STRATEGIES
 from shardlift.server.web.views.nodes import planned
 from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.service import Service
-from shardlift.service.tasks.path_starts import snapshot_findings
 from shardlift.summary import of_check, standings, summaries
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
@@ -94,7 +93,7 @@ async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, A
         try:
             hops = await checked(service, cluster, request_of(service, cluster, form))
             if form["snapshot"] == "yes":
-                found = (*hops[0].check.findings, *await snapshot_findings(service.snapshots, cluster))
+                found = (*hops[0].check.findings, *await service.upgrade_paths.snapshot_findings(cluster))
                 hops = (replace(hops[0], check=replace(hops[0].check, findings=found)), *hops[1:])
         except ShardliftError as error:
             form.refuse(visit, error, *FIELDS)

@@ -1,0 +1,95 @@
+"""The preparation of hosts: download, inspection and rehearsal. No node stops before all hosts are prepared.
+
+A request does it before it stores its task. If its client cannot wait that long, it is the first stage of the task. It
+may run twice, and is quick then: packages stay on the hosts, and a good rehearsal counts for a day.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine, Iterable, Mapping
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from shardlift.execution.context import AbortedError, ClusterContext, StepFailedError
+from shardlift.execution.supervision import supervised
+from shardlift.hosts.activity import Activities, Activity
+from shardlift.hosts.protocol import Hosts, Provisioner
+from shardlift.model import Cluster, HostReport, Image, Severity, Task, TaskKind, Wait, WaitKind
+from shardlift.model.requests import Intent
+from shardlift.model.task import Preparation
+from shardlift.planning.rules.lists import check_hosts
+from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.text.readable import some
+
+T = TypeVar("T")
+
+
+async def prepare_hosts(hosts: Hosts, cluster: Cluster, image: Image, intent: Intent) -> Mapping[str, HostReport]:
+    """Bring the image to the hosts, and return what they report."""
+    if intent.installs:
+        await hosts.prepare(image)
+    return await host_reports(hosts, cluster, image, intent)
+
+
+async def host_reports(hosts: Hosts, cluster: Cluster, image: Image, intent: Intent) -> Mapping[str, HostReport]:
+    """Return what each host says, by the name of its node. Empty if Shardlift does not work there."""
+    if intent.policy.operated:
+        return {}
+    if intent.kind is TaskKind.UPGRADING:
+        return await hosts.inspect(cluster.nodes, image if intent.rehearse else None)
+    # A node that moves does not start on its present host again.
+    staying = [node for node in cluster.nodes if node.name in (intent.chosen or ()) and node.name not in intent.hosts]
+    reports = await hosts.inspect_start(staying)
+    return {name: replace(report, scripted=bool(intent.policy.script)) for name, report in reports.items()}
+
+
+async def prepare_task(context: ClusterContext, task: Task) -> None:
+    """Prepare the hosts of a stored task, and ask `HOST_RULES`. Raises StepFailedError if one blocks."""
+    hosts, cluster, image, chosen = context.hosts, context.cluster, context.image, frozenset(task.total)
+    moves = {node.name: node.host.name for node in task.plan.nodes if node.host}
+    rehearse = task.to_prepare is Preparation.REHEARSE
+    intent = Intent(task.kind, task.strategy, chosen, hosts=moves, policy=task.policy, rehearse=rehearse)
+    reports = await shown(context, task, prepare_hosts(hosts, cluster, image, intent))
+    rule_input = RuleInput(
+        seen=await context.engine.observe(readiness=True),
+        cluster=cluster,
+        image=image,
+        strategy=task.strategy,
+        image_plugins=await hosts.image_plugins(image),
+        kind=task.kind,
+        chosen=chosen,
+        operated=not isinstance(hosts, Provisioner),
+        hosts=reports,
+        reboots=task.policy.reboot,
+    )
+    if blocking := tuple(one for one in check_hosts(rule_input) if one.severity is Severity.BLOCK):
+        remedies = "; ".join(dict.fromkeys(one.remedy for one in blocking))
+        raise StepFailedError("the hosts are not ready", findings=blocking, remedy=f"{remedies}; then retry")
+
+
+async def shown(context: ClusterContext, task: Task, work: Coroutine[Any, Any, T]) -> T:
+    """Do work on hosts before the first node. Meanwhile the task says what each host does. Raises AbortedError."""
+    journal, activities = context.journal, Activities()
+    said: Wait | None = None
+
+    async def tick() -> None:
+        nonlocal said
+        if (await journal.control(task.id)).aborting:
+            raise AbortedError("an operator aborted the task while its hosts were being prepared")
+        if (waits := preparing(activities.of(task.cluster_id))) != said:
+            await journal.waiting(task.id, waits)
+            said = waits
+
+    with activities.recording(task.cluster_id):
+        result = await supervised(work, tick)
+    if said is not None:
+        await journal.waiting(task.id, None)
+    return result
+
+
+def preparing(activities: Iterable[Activity] = ()) -> Wait:
+    """Return the wait for hosts that do this."""
+    now = {one.node: one.what for one in activities if not one.ended}
+    by_work = {what: [name for name in now if now[name] == what] for what in now.values()}
+    listed = "; ".join(f"{some(names)}: {what}" for what, names in by_work.items())
+    return Wait(WaitKind.PREPARE, f"its hosts to be prepared{f' ({listed})' if listed else ''}", {"hosts": now})

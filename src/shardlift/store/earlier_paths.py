@@ -1,0 +1,51 @@
+"""Upgrade paths as releases up to schema 0018 store them, in `route` and `route_hop`. They become jobs.
+
+Migration 0019 moves them. An older server on the same PostgreSQL may store more afterwards. It begins no further hop of
+a path that has moved, because its row is gone.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from sqlalchemy import Connection, Row, delete, insert, select
+
+from shardlift.store.tables import job, route, route_hop
+
+_OPTIONS = ("reindex", "snapshot", "batch_size")  # they lay in the JSON of the policy
+_NEVER = 9000  # the year of `look_at` while a path waited for another one
+
+
+def move_routes(connection: Connection) -> None:
+    """Turn each row of `route` into a job with the same id, which the name of its snapshot has."""
+    for row in connection.execute(select(route).order_by(route.c.sequence).with_for_update()).all():
+        of_route = select(route_hop).where(route_hop.c.route_id == row.id).order_by(route_hop.c.position)
+        values = _job(row, list(connection.execute(of_route)))
+        running = (job.c.cluster_id == row.cluster_id, job.c.kind == "UPGRADE", job.c.status == "RUNNING")
+        if row.status == "RUNNING" and connection.scalar(select(job.c.id).where(*running)) is not None:
+            values |= {"status": "ABORTED", "ended_at": row.created_at}  # the older server did not see that job
+        connection.execute(insert(job).values(values))
+        connection.execute(delete(route_hop).where(route_hop.c.route_id == row.id))
+        connection.execute(delete(route).where(route.c.id == row.id))
+
+
+def _job(row: Row[Any], hops: list[Row[Any]]) -> dict[str, object]:
+    tasks = [hop.task_id for hop in hops if hop.task_id is not None]
+    request = {name: getattr(row, name) for name in ("cluster_id", "strategy", "agency", "backup_check", "load_check")}
+    policy = {name: value for name, value in row.policy.items() if name not in _OPTIONS}
+    kept = ("id", "cluster_id", "project_id", "status", "after", "waiting_for", "created_at", "ended_at")
+    return {name: getattr(row, name) for name in kept} | {
+        "kind": "UPGRADE",
+        "request": request
+        | {"image": hops[-1].image_id, "batch_size": row.policy.get("batch_size", 1), "policy": policy},
+        "images": [hop.image_id for hop in hops],
+        "task_ids": tasks,
+        "task_id": tasks[-1] if tasks else None,
+        "rebuilds": [],
+        "reindex": row.policy.get("reindex", False),
+        "snapshot": row.policy.get("snapshot", False),
+        "aborting": False,
+        "look_at": None if row.look_at is None or row.look_at.year >= _NEVER else row.look_at,
+        "progress": {},
+        "act": {},
+    }

@@ -1,0 +1,181 @@
+"""Jobs in the database. One transaction writes a hop and its task, so no hop begins twice after a crash."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
+from datetime import datetime
+from typing import Any
+
+from sqlalchemy import ColumnElement, Row, insert, select, update
+from sqlalchemy.exc import IntegrityError
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from shardlift.errors import BusyError
+from shardlift.model import Rebuild, Task, TaskStatus, Wait
+from shardlift.model.job import Job, JobKind, JobStatus, LastHop
+from shardlift.store.codec import from_row, request_from, request_to_json, to_row, wait_from, wait_to_text
+from shardlift.store.database import Database
+from shardlift.store.earlier_paths import move_routes
+from shardlift.store.journal import Journal
+from shardlift.store.store import busy, insert_task, require_available_in
+from shardlift.store.tables import job, route, task
+from shardlift.store.turns import ACTIVE_JOB, DUE_JOBS, due_values
+from shardlift.text.printed import command
+
+_HOP = (task.c.status.label("hop_status"), task.c.aborting.label("hop_aborting"), task.c.fail_message)
+_JOBS = select(job, *_HOP).outerjoin(task, task.c.id == job.c.task_id)
+_NO_WAIT = {"waiting_for": None, "look_at": None}
+
+
+class JobStore:
+    """All reads of jobs, and the writes that need no cluster lease."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+
+    async def add(self, *jobs: Job, first: Task | None = None) -> None:
+        """Write all these jobs or none, and the task of a first hop. Raises BusyError if other work is in the way."""
+        new = jobs[0]  # of several, a person has just seen that none is busy
+        try:
+            async with self._database.write() as connection:
+                if first is not None:
+                    await insert_task(connection, first)
+                for one in jobs:
+                    await _insert(connection, one)
+        except IntegrityError as error:
+            if "job" not in str(error.orig).partition("\n")[0]:
+                raise busy(new.cluster_id) from None
+            raise occupied(new.kind, new.cluster_id, new.cluster_id) from None
+
+    async def get(self, job_id: str) -> Job | None:
+        return next(iter(await self._selected(job.c.id == job_id)), None)
+
+    async def active(self, kind: JobKind, cluster_id: str | None = None) -> tuple[Job, ...]:
+        """Return the jobs that run and that nobody has aborted: at most one for each cluster."""
+        of_cluster = () if cluster_id is None else (job.c.cluster_id == cluster_id,)
+        return await self._selected(ACTIVE_JOB, job.c.kind == kind, *of_cluster)
+
+    async def running(self, cluster_id: str) -> tuple[Job, ...]:
+        """Return the cluster's jobs that have not ended."""
+        return await self._selected(job.c.cluster_id == cluster_id, job.c.status == JobStatus.RUNNING)
+
+    async def of_cluster(self, cluster_id: str, kind: JobKind, limit: int = 100) -> tuple[Job, ...]:
+        """Return the cluster's latest jobs, newest first."""
+        return await self._selected(job.c.cluster_id == cluster_id, job.c.kind == kind, limit=limit)
+
+    async def due(self, cluster_id: str, kinds: frozenset[JobKind], now: datetime) -> tuple[Job, ...]:
+        """Return the cluster's jobs that can advance now (`DUE_JOBS`), oldest first."""
+        query = _JOBS.where(job.c.id.in_(DUE_JOBS.with_only_columns(job.c.id).where(job.c.cluster_id == cluster_id)))
+        async with self._database.read() as connection:
+            return tuple(
+                map(_job_from, await connection.execute(query.order_by(job.c.sequence), due_values(now, kinds)))
+            )
+
+    async def _selected(self, *where: ColumnElement[bool], limit: int | None = None) -> tuple[Job, ...]:
+        query = _JOBS.where(*where).order_by(job.c.sequence.desc()).limit(limit)
+        async with self._database.read() as connection:
+            return tuple(map(_job_from, await connection.execute(query)))
+
+    async def resume(self, job_id: str, *, reindex: bool = False) -> None:
+        """Let the job try again at once. `reindex`: from now on, it may rebuild indices."""
+        values = {"look_at": None} | ({"reindex": True} if reindex else {})
+        async with self._database.write() as connection:
+            await connection.execute(update(job).where(job.c.id == job_id).values(values))
+
+    async def abort(self, job_id: str, at: datetime) -> None:
+        """Let the job begin nothing more. It ends at once, unless the runner must first allow writes to an index."""
+        mine = (job.c.id == job_id, ACTIVE_JOB)
+        async with self._database.write() as connection:
+            rebuilds = await connection.scalar(select(job.c.rebuilds).where(*mine).with_for_update())
+            status = JobStatus.RUNNING if rebuilds else JobStatus.ABORTED
+            await connection.execute(
+                update(job).where(*mine).values(status=status, aborting=True, ended_at=at, **_NO_WAIT)
+            )
+
+    async def take_over_routes(self) -> None:
+        """Turn the upgrade paths that an older server has stored meanwhile into jobs."""
+        async with self._database.read() as connection:
+            found = await connection.scalar(select(route.c.id).limit(1))
+        if found is not None:
+            async with self._database.write() as connection:
+                await connection.run_sync(move_routes)
+
+
+class JobJournal(Journal):
+    """The writes of the runner for a job. Like those for a task, they need the cluster lease."""
+
+    async def job_waits(self, job_id: str, waits: Wait | None) -> None:
+        """Record why the job waits. It is due again at `waits.until`, and at once without that."""
+        await self._change(job_id, waiting_for=wait_to_text(waits), look_at=waits.until if waits else None)
+
+    async def job_progress(self, job_id: str, progress: Mapping[str, object]) -> None:
+        await self._change(job_id, progress=dict(progress))
+
+    async def job_follows(self, job_id: str, after: str | None) -> None:
+        """Let the job wait for another one than before. None: its turn has come."""
+        await self._change(job_id, after=after, **_NO_WAIT)
+
+    async def job_rebuilds(self, job_id: str, rebuilds: Sequence[Rebuild]) -> bool:
+        """Record the indices before the first one changes, and none afterwards. False if the job was aborted."""
+        return await self._change(job_id, rebuilds=[asdict(one) for one in rebuilds])
+
+    async def begin_hop(self, of: Job, new: Task) -> None:
+        """Store the task of the job's next hop. Raises BusyError if it has begun, the job has ended, or a task runs."""
+        same = (job.c.id == of.id, ACTIVE_JOB, job.c.task_id.is_not_distinct_from(of.task_id))
+        values = {"task_id": new.id, "task_ids": [*of.task_ids, new.id], **_NO_WAIT}
+        try:
+            async with self._fenced() as connection:
+                if (await connection.execute(update(job).where(*same).values(values))).rowcount != 1:
+                    raise BusyError("this hop has already started, or its upgrade path has ended")
+                await insert_task(connection, new)
+        except IntegrityError:
+            raise busy(new.cluster_id) from None
+
+    async def job_failed(self, job_id: str, error: Mapping[str, object]) -> None:
+        """Record the failure. Like an aborted job, this one only runs until all indices accept writes again."""
+        await self._change(job_id, aborting=True, error=dict(error), ended_at=self.lease.clock.now())
+
+    async def end_job(self, job_id: str, status: JobStatus) -> None:
+        values: dict[str, object] = {"status": status, "ended_at": self.lease.clock.now(), "rebuilds": [], **_NO_WAIT}
+        async with self._fenced() as connection:
+            running = (job.c.id == job_id, job.c.status == JobStatus.RUNNING)
+            await connection.execute(update(job).where(*running).values(values))
+
+    async def _change(self, job_id: str, **values: object) -> bool:
+        async with self._fenced() as connection:
+            done = await connection.execute(update(job).where(job.c.id == job_id, ACTIVE_JOB).values(values))
+        return done.rowcount == 1
+
+
+def occupied(kind: JobKind, cluster_id: str, name: str) -> BusyError:
+    """Return the error for a cluster that has a job of this kind already."""
+    if kind is JobKind.REINDEX:
+        return BusyError(
+            f"Shardlift rebuilds other indices of cluster {name} already",
+            field="cluster",
+            value=cluster_id,
+            remedy="wait for its end; without a server, the command that began it continues it",
+        )
+    return BusyError(
+        f"cluster {name} is on an upgrade path already",
+        field="cluster",
+        value=cluster_id,
+        remedy=f"`{command('shardlift route show {}', name)}` shows it; wait for its end, or abort it",
+    )
+
+
+async def _insert(connection: AsyncConnection, new: Job) -> None:
+    await require_available_in(connection, new.cluster_id)
+    running = select(task.c.id).where(task.c.cluster_id == new.cluster_id, task.c.status == TaskStatus.RUNNING)
+    if new.kind is JobKind.REINDEX and await connection.scalar(running) is not None:
+        raise busy(new.cluster_id)
+    rebuilds = [asdict(one) for one in new.rebuilds]
+    values = to_row(job, new, request=request_to_json(new.request), rebuilds=rebuilds)
+    await connection.execute(insert(job).values(values | {"waiting_for": wait_to_text(new.waits)}))
+
+
+def _job_from(row: Row[Any]) -> Job:
+    hop = None if row.hop_status is None else LastHop(TaskStatus(row.hop_status), row.hop_aborting, row.fail_message)
+    waits = wait_from(row.waiting_for, row.look_at)
+    return from_row(Job, row, request=request_from(row.request), last_hop=hop, waits=waits)

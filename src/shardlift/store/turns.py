@@ -1,0 +1,112 @@
+"""The queries for work: which task has its turn, which job is due, and which cluster has changes to revert."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from datetime import datetime
+from typing import Any
+
+from sqlalchemy import Boolean, Float, Integer, Select, Subquery, bindparam, case, func, or_, select
+
+from shardlift.store.tables import UtcTime, cluster, job, setting_change, task
+
+# The kind of a row in the undo log that describes a spare node: its name, and the whole node as JSON.
+SPARE = "spare"
+HOSTS = "hosts"
+KEPT_FOR_RETRY = (SPARE, HOSTS)
+"""Kinds of changes that stay while a failed task can be retried: its spare nodes, and its files on hosts."""
+
+LEASE_COLUMNS = (cluster.c.id, cluster.c.lease_owner, cluster.c.lease_until, cluster.c.epoch)
+
+
+_NOW = bindparam("now", type_=UtcTime)
+_NOW_S = bindparam("now_s", type_=Float)
+
+
+def turn_time(now: datetime) -> dict[str, object]:
+    """Return the parameters of all statements that contain `TURNS`."""
+    return {"now": now, "now_s": now.timestamp()}
+
+
+def _turns() -> Subquery[Any]:
+    """Select (task id, cluster id, project id, `begun`, `place`) of each RUNNING task that only waits for its turn.
+
+    `place` counts from 1 in each project and site. Tasks that a process works on come first, so that no half-upgraded
+    node waits. Then come the oldest. A task that is idle, because it is paused or waits for its window, has no place.
+    """
+    begun = or_(task.c.aborting, task.c.at_rest.is_(False), cluster.c.lease_until >= _NOW_S)
+    order = (case((begun, 0), else_=1), task.c.sequence)
+    return (
+        select(
+            task.c.id.label("task_id"),
+            task.c.cluster_id,
+            task.c.project_id,
+            begun.label("begun"),
+            func.row_number().over(partition_by=(task.c.project_id, cluster.c.site), order_by=order).label("place"),
+        )
+        .join(cluster, cluster.c.id == task.c.cluster_id)
+        .where(
+            task.c.status == "RUNNING",
+            or_(
+                task.c.aborting,
+                task.c.at_rest.is_(False),
+                task.c.paused.is_(False) & or_(task.c.hold_until.is_(None), task.c.hold_until <= _NOW),
+            ),
+        )
+    ).subquery()
+
+
+# Built once, because runners and readers of tasks use it often.
+TURNS = _turns()
+
+
+ACTIVE_JOB = (job.c.status == "RUNNING") & ~job.c.aborting
+
+
+def due_values(now: datetime, kinds: Collection[str] | None) -> dict[str, object]:
+    """Return the parameters of all statements that contain `DUE_JOBS`. `kinds` None: no job is due."""
+    return {"now": now, "kinds": list(kinds or ()), "any_job": kinds is not None}
+
+
+def _due_jobs() -> Select[Any]:
+    """Select the cluster of each job that can advance now.
+
+    Indices are rebuilt, or given back, before a task that has not begun. An upgrade path waits for each task, for the
+    retry of its own, for the job before it, and for its `look_at`.
+    """
+    other, hop, before = task.alias(), task.alias(), job.alias()
+    runs = select(other.c.id).where(other.c.cluster_id == job.c.cluster_id, other.c.status == "RUNNING")
+    failed = select(hop.c.id).where(hop.c.id == job.c.task_id, hop.c.status == "FAILED", ~hop.c.aborting)
+    queued = select(before.c.id).where(before.c.id == job.c.after, before.c.status == "RUNNING", ~before.c.aborting)
+    of_kind = job.c.kind.in_(bindparam("kinds", expanding=True))
+    for_indices = (job.c.aborting & bindparam("any_job", type_=Boolean)) | (of_kind & (job.c.kind == "REINDEX"))
+    free = (job.c.look_at.is_(None) | (job.c.look_at <= _NOW)) & ~runs.exists() & ~failed.exists() & ~queued.exists()
+    first = for_indices & ~runs.where(~other.c.at_rest).exists()
+    return select(job.c.cluster_id).where(job.c.status == "RUNNING", first | (of_kind & free))
+
+
+DUE_JOBS = _due_jobs()
+
+
+def _with_work() -> Select[Any]:
+    unfinished = select(task.c.id).where(task.c.cluster_id == cluster.c.id, task.c.status == "RUNNING").exists()
+    left = (
+        select(setting_change.c.id)
+        .join(task, task.c.id == setting_change.c.task_id)
+        .where(setting_change.c.cluster_id == cluster.c.id, setting_change.c.restored.is_(False))
+        # Once someone aborts a failed task, we must revert these, too.
+        .where(or_(setting_change.c.kind.not_in(KEPT_FOR_RETRY), task.c.status != "FAILED", task.c.aborting))
+        .exists()
+    )
+    its_turn, due = TURNS.c.place <= bindparam("project_max", type_=Integer), cluster.c.id.in_(DUE_JOBS)
+    return (
+        select(*LEASE_COLUMNS, TURNS.c.begun, due.label("job_due"))
+        .join(TURNS, TURNS.c.cluster_id == cluster.c.id, isouter=True)
+        .where(or_(its_turn, TURNS.c.begun, ~unfinished & left, due))
+        .order_by(TURNS.c.place.nulls_first(), cluster.c.id)
+        .limit(1000)
+    )
+
+
+# Built once, because runners use it after every change.
+WITH_WORK = _with_work()

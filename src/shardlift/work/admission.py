@@ -1,0 +1,202 @@
+"""From a request to a stored task. Each task begins here: rules first, hosts afterwards.
+
+1. Observe the cluster, ask the rules, and plan. A refusal is the answer, and no host has been changed.
+2. Download, inspect and rehearse, under the cluster lease.
+3. Observe again, ask all rules, and store the task. A refusal tidies the hosts, and stores nothing.
+
+If a client cannot wait for step 2, the task is stored with the plan of step 1, and prepares the hosts itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, nullcontext, suppress
+from dataclasses import dataclass, replace
+
+from shardlift.config.settings import Settings
+from shardlift.errors import BusyError, DriverError, RefusedError, ShardliftError, UsageError
+from shardlift.execution.backend import Backend
+from shardlift.execution.preparation import prepare_hosts, preparing
+from shardlift.hosts.activity import Activities
+from shardlift.model import Cluster, Image, Plan, Task, TaskKind, TaskStatus
+from shardlift.model.requests import Intent
+from shardlift.model.task import Preparation
+from shardlift.planning.plan.batches import why_alone
+from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.store.leases import Lease, Leases, despite_late_renewals
+from shardlift.store.store import Store, require_free, require_idle
+from shardlift.system.clock import Clock
+from shardlift.work.checking.check import check_before_hosts, check_intent, check_rules
+from shardlift.work.checking.reports import CheckReport
+
+Keep = Callable[[Task], Awaitable[None]]
+
+_WISHES = {
+    TaskKind.UPGRADING: "go to {image}",
+    TaskKind.AZ_MIGRATION: "change zones",
+    TaskKind.REPLACING: "have the node replaced",
+    TaskKind.REBOOTING: "have nodes restarted",
+}
+
+
+class Patience:
+    """For how many seconds from now a client waits for its answer. `gone`: whether it has closed its connection."""
+
+    def __init__(self, seconds: float, gone: Callable[[], Awaitable[bool]] | None = None) -> None:
+        self.until = asyncio.get_running_loop().time() + seconds
+        self._gone = gone
+
+    async def require_client(self) -> None:
+        """Raise ShardliftError if the client has given up. It would believe that nothing has begun."""
+        if self._gone is not None and await self._gone():
+            raise ShardliftError("the client has left before the answer, so no task begins", remedy="ask again")
+
+
+@dataclass(frozen=True)
+class Admission:
+    """Checks what a request intends, and stores it as a task. `activities`: what hosts do for it meanwhile."""
+
+    store: Store
+    leases: Leases
+    backend: Backend
+    settings: Settings
+    clock: Clock
+    activities: Activities
+
+    async def admit(
+        self,
+        cluster: Cluster,
+        image: Image,
+        intent: Intent,
+        *,
+        keep: Keep | None = None,
+        lease: Lease | None = None,
+        patience: Patience | None = None,
+    ) -> Task:
+        """Store a RUNNING task, and return it. Raises RefusedError if a rule forbids it, and BusyError.
+
+        `keep`: stores the task together with its job. `lease`: the caller holds it already.
+        """
+        require_free(cluster)
+        intent = replace(intent, rehearse=intent.installs and intent.rehearse is not False)
+        hosts, draft = self.backend.hosts(cluster), None
+        with self.activities.recording(cluster.id):
+            if not intent.policy.operated and (hosts.inspects or (intent.installs and not hosts.prepares_at_once)):
+                report, rule_input = await check_before_hosts(self.backend, self.clock, cluster, image, intent)
+                draft = self._task(cluster, intent, report, rule_input)
+
+            async def attempt() -> Task:
+                async with self._alone_on_hosts(cluster, lease) as held:
+                    task = await self._prepared(cluster, image, intent, draft=draft, lease=held, patience=patience)
+                    if held is not None:
+                        held.check()
+                        held.over |= lease is None  # a request that began again now would meet its own task
+                    await (keep or self.store.add_task)(task)
+                return task
+
+            task = await (despite_late_renewals(attempt) if lease is None else attempt())
+        return await self.store.task(task.id)
+
+    async def rehearse(self, cluster: Cluster, image: Image, intent: Intent) -> CheckReport:
+        """Check with a rehearsal: bring the image to the hosts, and remove it again."""
+
+        async def attempt() -> CheckReport:
+            async with self._alone_on_hosts(cluster, None) as lease:
+                await require_idle(self.store.database, cluster)  # the end would remove the image of a task
+                try:
+                    await self.backend.hosts(cluster).prepare(image)
+                    return await check_intent(self.backend, self.clock, cluster, image, intent)
+                finally:
+                    await self._tidy_hosts(cluster, lease)
+
+        with self.activities.recording(cluster.id):
+            return await despite_late_renewals(attempt)
+
+    async def _prepared(
+        self,
+        cluster: Cluster,
+        image: Image,
+        intent: Intent,
+        *,
+        draft: Task | None,
+        lease: Lease | None,
+        patience: Patience | None,
+    ) -> Task:
+        """Return the task after steps 2 and 3, or the `draft` of step 1 once the patience has ended."""
+        limit = asyncio.timeout_at(patience.until if patience and draft else None)
+        new_hosts = {node.name: node.host for node in (draft.plan.nodes if draft else ()) if node.host}
+        try:
+            try:
+                async with limit:
+                    reports = await prepare_hosts(self.backend.hosts(cluster), cluster, image, intent)
+                    checked = await check_rules(
+                        self.backend, self.clock, cluster, image, intent, reports=reports, new_hosts=new_hosts
+                    )
+                    task = self._task(cluster, intent, *checked)
+            except TimeoutError:
+                if draft is None or not limit.expired():
+                    raise
+                to_prepare = Preparation.REHEARSE if intent.rehearse else Preparation.INSPECT
+                task = replace(draft, to_prepare=to_prepare, between_nodes=preparing())
+            if patience is not None:
+                await patience.require_client()
+        except (ShardliftError, asyncio.CancelledError):
+            await self._tidy_hosts(cluster, lease)
+            raise
+        return task
+
+    @asynccontextmanager
+    async def _alone_on_hosts(self, cluster: Cluster, lease: Lease | None) -> AsyncIterator[Lease | None]:
+        """Let no other request prepare hosts over SSH at the same time: it would remove what this one has brought."""
+        takes = lease is None and self.backend.hosts(cluster).inspects
+        async with self.leases.held(cluster.id) if takes else nullcontext(lease) as held:
+            yield held
+
+    async def _tidy_hosts(self, cluster: Cluster, lease: Lease | None) -> None:
+        """Remove the image from hosts over SSH, unless a task has begun that needs it, or the lease is in doubt."""
+        if lease is None or not self.backend.hosts(cluster).inspects:
+            return
+        with suppress(BusyError, DriverError):
+            require_free(await self.store.cluster(cluster.id))
+            if lease.certain():
+                await self.backend.hosts(cluster).tidy(key="no-task")
+
+    def _task(self, cluster: Cluster, intent: Intent, report: CheckReport, rule_input: RuleInput) -> Task:
+        """Return the new task. Raises RefusedError if a rule forbids it."""
+        plan = required_plan(cluster, rule_input.image, report, intent.kind)
+        if intent.needs_batches and len(plan.batches) == len(plan.nodes) > 1:
+            raise UsageError(
+                f"batch_size is {intent.batch_size}, but no two nodes can stop together: {why_alone(rule_input)}",
+                field="batch_size",
+                value=intent.batch_size,
+                remedy="leave it out; `shardlift docs strategies#batches` says when nodes form a batch",
+            )
+        return Task(
+            id=str(uuid.uuid4()),
+            cluster_id=cluster.id,
+            project_id=cluster.project_id,
+            kind=intent.kind,
+            status=TaskStatus.RUNNING,
+            image_id=plan.image_id,
+            strategy=plan.strategy,
+            plan=replace(plan, balancing_max_s=self.settings.rejoin_timeout_s),
+            agency=intent.agency,
+            created_at=self.clock.now(),
+            ended_at=None,
+            execute_times=1,
+            revision=1,
+            bytes_moved=0,
+            policy=intent.policy,
+            at_rest=True,
+        )
+
+
+def required_plan(cluster: Cluster, image: Image, report: CheckReport, kind: TaskKind) -> Plan:
+    """Return the plan. Raises RefusedError if a rule forbids it."""
+    if report.plan is None:
+        wish = _WISHES[kind].format(image=image.reference)
+        remedy = "; ".join(dict.fromkeys(finding.remedy for finding in report.blocking))
+        raise RefusedError(f"cluster {cluster.name} cannot {wish} now", report.blocking, remedy=remedy)
+    return report.plan

@@ -1,0 +1,53 @@
+"""What the stages of a job work with."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+from shardlift.errors import ShardliftError
+from shardlift.execution.context import AbortedError
+from shardlift.model import Cluster, Image, Wait, WaitKind
+from shardlift.model.job import Job
+from shardlift.store.jobs import JobJournal, JobStore
+from shardlift.work.admission import Admission
+from shardlift.work.snapshots import Snapshots
+
+AGAIN_S = 30.0
+"""After so long, a blocked hop is tried again."""
+AFTER_FAILURE_S = 3600.0
+"""The same after work that has cost the hosts or the cluster much, such as a failed rehearsal."""
+
+
+@dataclass(frozen=True, slots=True)
+class JobContext:
+    """One cluster under its lease, as a job sees it."""
+
+    cluster: Cluster
+    journal: JobJournal
+    jobs: JobStore
+    admission: Admission
+    snapshots: Snapshots
+
+    def in_s(self, seconds: float) -> datetime:
+        return self.admission.clock.now() + timedelta(seconds=seconds)
+
+    def next_image(self, job: Job) -> Image | None:
+        """Return the image of the hop that is to begin. None after the last one."""
+        left = job.images[len(job.task_ids) :]
+        return self.admission.backend.target(self.cluster, left[0]) if left else None
+
+    def blocked(self, image: Image, reason: str, again_s: float, **evidence: object) -> Wait:
+        """Return the wait of a hop that needs a person."""
+        names = {"cluster": self.cluster.name, "image": image.reference}
+        return Wait(WaitKind.HOP_BLOCKED, reason, names | evidence, self.in_s(again_s))
+
+    async def unless_aborted(self, job: Job) -> None:
+        """Raise AbortedError if someone has aborted the job since the runner read it."""
+        now = await self.jobs.get(job.id)
+        if now is None or now.aborting:
+            raise AbortedError("an operator aborted the job")
+
+
+def with_remedy(error: ShardliftError) -> str:
+    return f"{error.message}; remedy: {error.remedy}" if error.remedy else error.message

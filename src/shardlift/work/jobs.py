@@ -1,0 +1,106 @@
+"""Advances a job through its stages, under the cluster lease.
+
+A stage returns None if it has nothing left to do, and otherwise why the job waits. It first checks whether its work is
+done, so a job stores no position, and may begin again at its first stage at any time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, replace
+
+import structlog
+
+from shardlift.access.audit import FAILED, Act, Audit
+from shardlift.errors import FencedError, ShardliftError
+from shardlift.execution.context import AbortedError
+from shardlift.model import Wait, WaitKind
+from shardlift.model.job import Job, JobKind, JobStatus
+from shardlift.store.database import StoreError
+from shardlift.store.jobs import JobJournal, JobStore
+from shardlift.store.leases import Lease
+from shardlift.work.admission import Admission
+from shardlift.work.job_context import AGAIN_S, JobContext
+from shardlift.work.old_indices import give_up_rebuilds, old_indices, rebuild_indices
+from shardlift.work.snapshots import Snapshots
+from shardlift.work.stages import its_turn, last_hop, next_hop, snapshot_first
+
+STAGES: Mapping[JobKind, tuple[Callable[[JobContext, Job], Awaitable[Wait | None]], ...]] = {
+    JobKind.UPGRADE: (its_turn, last_hop, snapshot_first, old_indices, next_hop),
+    JobKind.REINDEX: (rebuild_indices,),
+}
+
+_log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True)
+class Jobs:
+    """The jobs of these `kinds`, for a runner. It also ends an aborted job of another kind."""
+
+    kinds: frozenset[JobKind]
+    stored: JobStore
+    admission: Admission
+    snapshots: Snapshots
+    audit: Audit
+
+    async def advance_due(self, lease: Lease, kind: JobKind) -> None:
+        """Advance the jobs of this kind that are due on the leased cluster."""
+        store, clock = self.admission.store, self.admission.clock
+        for job in await self.stored.due(lease.cluster_id, self.kinds, clock.now()):
+            if job.kind is kind:
+                journal, cluster = JobJournal(store.database, lease), await store.cluster(job.cluster_id)
+                await self._advance(JobContext(cluster, journal, self.stored, self.admission, self.snapshots), job)
+
+    async def _advance(self, ctx: JobContext, job: Job) -> None:
+        if job.aborting:
+            return await self._give_up(ctx, job)
+        try:
+            for stage in STAGES[job.kind]:
+                if (waits := await stage(ctx, job)) is not None:
+                    return await _wait(ctx, job, waits)
+        except AbortedError:
+            return await self._give_up(ctx, job)
+        except (FencedError, StoreError):
+            raise
+        except Exception as failure:  # noqa: BLE001  (the job must say what has happened, and not repeat it at once)
+            return await self._fail(ctx, job, failure)
+        if len(job.task_ids) == len(job.images):  # otherwise the next hop has just begun
+            await _end(ctx, job, JobStatus.SUCCESS)
+        return None
+
+    async def _fail(self, ctx: JobContext, job: Job, failure: Exception) -> None:
+        """End a REINDEX job. An upgrade path tries again, because only a person ends it."""
+        if isinstance(failure, ShardliftError):
+            error = failure
+        else:
+            _log.error("job failed", job=job.id, cluster=ctx.cluster.name, exc_info=failure)
+            message = f"an unexpected {type(failure).__name__}, which is in the log of Shardlift: {failure}"
+            error = ShardliftError(message, remedy="see that log, and report it")
+        if job.kind is JobKind.UPGRADE:
+            return await _wait(ctx, job, Wait(WaitKind.OTHER, error.message, until=ctx.in_s(AGAIN_S)))
+        await ctx.journal.job_failed(job.id, error.as_dict())
+        await self._record(job, error.code)
+        return await self._give_up(ctx, replace(job, error=error.as_dict()))
+
+    async def _give_up(self, ctx: JobContext, job: Job) -> None:
+        """End the job once all its indices accept writes. If the cluster refuses that, the runner tries again."""
+        await give_up_rebuilds(ctx, job)
+        await _end(ctx, job, JobStatus.FAILED if job.error else JobStatus.ABORTED)
+        if not job.error:
+            await self._record(job, ShardliftError.code)
+
+    async def _record(self, job: Job, code: str) -> None:
+        """Add the failure to the audit log, which has the request already."""
+        if job.act:
+            await self.audit.record(Act(**job.act), FAILED, code)
+
+
+async def _end(ctx: JobContext, job: Job, status: JobStatus) -> None:
+    await ctx.journal.end_job(job.id, status)
+    _log.info("job ended", job=job.id, kind=str(job.kind), cluster=ctx.cluster.name, status=str(status))
+
+
+async def _wait(ctx: JobContext, job: Job, waits: Wait) -> None:
+    await ctx.journal.job_waits(job.id, waits)
+    if job.waits is None or job.waits.reason != waits.reason:
+        _log.warning("upgrade path waits", upgrade_path=job.id, reason=str(waits))

@@ -1,0 +1,149 @@
+"""Indices that a newer release cannot open: which ones they are, and the stages that rebuild them.
+
+A job records its indices before the first one changes. So after a crash or an abort, the runner knows which index may
+refuse writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+
+import structlog
+
+from shardlift.errors import EngineError, FencedError, RefusedError, ShardliftError
+from shardlift.execution.backend import Backend
+from shardlift.execution.context import AbortedError
+from shardlift.execution.supervision import supervised
+from shardlift.model import Cluster, Image, Rebuild, ReindexPlan, Wait, WaitKind
+from shardlift.model.job import Job
+from shardlift.model.requests import upgrade_intent
+from shardlift.planning.paths.reindexing import plan_rebuilds, too_old, useless
+from shardlift.store.database import StoreError
+from shardlift.text.printed import command
+from shardlift.work.checking.check import check_before_hosts
+from shardlift.work.job_context import AFTER_FAILURE_S, JobContext, with_remedy
+from shardlift.work.rebuild_index import Reindexing
+
+_log = structlog.get_logger(__name__)
+
+
+async def find_old_indices(backend: Backend, cluster: Cluster, image: Image) -> ReindexPlan:
+    """Return the indices that the image cannot open. Changes nothing.
+
+    Raises RefusedError if new indices on the present version would not help, and EngineError.
+    """
+    async with backend.engine(cluster) as engine:
+        seen = await engine.observe()
+        old = too_old(seen, image)
+        problem = useless(seen, image) if old else None
+        if problem is not None:
+            raise RefusedError(
+                f"{image.reference} could not open the new indices of cluster {cluster.name} either: {problem}",
+                remedy="upgrade to a version in between first: "
+                f"`{command('shardlift check {} --to {}', cluster.name, image.reference)}` shows an upgrade path",
+            )
+        bodies = {}
+        for index in old:
+            body = None if index.closed else await engine.indices.read(index.name)
+            if body is not None:
+                bodies[index.name] = body
+    return plan_rebuilds(seen, image, bodies)
+
+
+async def rebuild_indices(ctx: JobContext, job: Job) -> None:
+    """The one stage of a REINDEX job. May run twice: an index that is done is gone under its old name."""
+    await _rebuild(ctx, job, job.rebuilds, lambda progress: ctx.journal.job_progress(job.id, progress))
+
+
+async def old_indices(ctx: JobContext, job: Job) -> Wait | None:
+    """Rebuild what the next hop cannot open, if the job may, and if nothing else forbids that hop.
+
+    Checks first: whether it had begun. Then it asks no rule, because a half-built index makes others block.
+    """
+    if not job.reindex or (image := ctx.next_image(job)) is None:
+        return None
+    rebuilds = job.rebuilds or await _only_obstacles(ctx, job, image)
+    if not rebuilds:
+        return None
+    if not await ctx.journal.job_rebuilds(job.id, rebuilds):
+        raise AbortedError("an operator aborted the job")
+
+    async def report(progress: Mapping[str, object]) -> None:
+        reason = f"new indices, because {image.reference} cannot open the old ones: {progress['stage']}"
+        await ctx.journal.job_waits(job.id, Wait(WaitKind.OTHER, reason))
+
+    waits = None
+    try:
+        await _rebuild(ctx, job, rebuilds, report)
+    except (FencedError, StoreError, AbortedError):
+        raise
+    except ShardliftError as error:
+        reason = f"Shardlift could not rebuild indices for {image.reference}: {with_remedy(error)}"
+        waits = ctx.blocked(image, reason, AFTER_FAILURE_S)
+        await give_up_rebuilds(ctx, job)
+    if not await ctx.journal.job_rebuilds(job.id, ()):
+        raise AbortedError("an operator aborted the job")
+    return waits
+
+
+async def give_up_rebuilds(ctx: JobContext, job: Job) -> None:
+    """Allow writes to each index that the job has left half-built. Raises if the cluster does not let it."""
+    now = await ctx.jobs.get(job.id)
+    if now is None or not now.rebuilds:
+        return
+    backend, clock = ctx.admission.backend, ctx.admission.clock
+    async with backend.engine(ctx.cluster) as engine:
+        work = Reindexing(engine, backend.clock(ctx.cluster, clock), ctx.journal.lease.check, lambda _done, _all: None)
+        for one in now.rebuilds:
+            await work.give_up(one)
+
+
+async def _only_obstacles(ctx: JobContext, job: Job, image: Image) -> tuple[Rebuild, ...]:
+    """Return the indices to rebuild if only they block the hop. Otherwise none, and the next stage says why."""
+    backend, intent = ctx.admission.backend, upgrade_intent(ctx.cluster, job.request)
+    try:
+        report, _ = await check_before_hosts(backend, ctx.admission.clock, ctx.cluster, image, intent)
+        if {one.rule for one in report.blocking} == {"index_compatible"}:
+            return (await find_old_indices(backend, ctx.cluster, image)).rebuilds
+    except (RefusedError, EngineError) as error:
+        _log.info("no index rebuilt", cluster=ctx.cluster.name, error=error.message)
+    return ()
+
+
+async def _rebuild(
+    ctx: JobContext, job: Job, rebuilds: Sequence[Rebuild], report: Callable[[Mapping[str, object]], Awaitable[None]]
+) -> None:
+    """Rebuild one index after the other. If one fails, the others still follow, and its error comes at the end."""
+    backend, lease = ctx.admission.backend, ctx.journal.lease
+    progress: dict[str, object] = {}
+    said: dict[str, object] = {}
+    failures: list[ShardliftError] = []
+
+    async def work() -> None:
+        async with backend.engine(ctx.cluster) as engine:
+            clock = backend.clock(ctx.cluster, ctx.admission.clock)
+            reindexing = Reindexing(
+                engine, clock, lease.check, lambda done, of: progress.update(done_documents=done, total_documents=of)
+            )
+            for number, one in enumerate(rebuilds, 1):
+                stage = f"rebuilding {one.index}, {number} of {len(rebuilds)}"
+                progress.update(stage=stage, done_documents=None, total_documents=None)
+                try:
+                    await reindexing.rebuild(one)
+                except ShardliftError as error:
+                    lease.check()
+                    _log.warning("index not rebuilt", cluster=ctx.cluster.name, index=one.index, error=error.message)
+                    failures.append(error)
+                    if isinstance(error, EngineError) and error.status is None:
+                        break  # no node answers
+
+    async def tick() -> None:
+        await ctx.unless_aborted(job)
+        if (now := dict(progress)) != said:
+            await report(now)
+            said.update(now)
+
+    await supervised(work(), tick)
+    if failures:
+        more = f"; {len(failures) - 1} more failed" if len(failures) > 1 else ""
+        raise ShardliftError(f"{failures[0].message}{more}", remedy=failures[0].remedy or "see the log, then try again")

@@ -1,0 +1,134 @@
+"""The stages of an upgrade path, in their order. `old_indices.py` has the one between the last two."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import structlog
+
+from shardlift.errors import BusyError, DriverError, FencedError, RefusedError, ShardliftError
+from shardlift.execution.context import AbortedError
+from shardlift.execution.preparation import preparing
+from shardlift.execution.supervision import supervised
+from shardlift.model import Cluster, Image, Severity, SnapshotState, TaskStatus, Wait, WaitKind, next_opening
+from shardlift.model.job import Job, JobStatus
+from shardlift.model.requests import upgrade_intent
+from shardlift.planning.rules.lists import HOST_RULES
+from shardlift.store.database import StoreError
+from shardlift.text.printed import command
+from shardlift.work.job_context import AFTER_FAILURE_S, AGAIN_S, JobContext, with_remedy
+
+_SNAPSHOT_POLL_S = 2.0
+_AFTER_HOST_ERROR_S = 300.0
+
+_log = structlog.get_logger(__name__)
+
+
+def queued_after(before: Cluster) -> Wait:
+    """Return why a path waits while that of another cluster runs."""
+    return Wait(WaitKind.QUEUE, f"the upgrade of {before.name} to succeed", {"before": before.name})
+
+
+async def its_turn(ctx: JobContext, job: Job) -> Wait | None:
+    """Wait for the job before it in a group, and end if that was aborted. One that only left the queue is skipped.
+
+    Checks first: how that job stands. May run twice: it only records whom this job follows.
+    """
+    after = job.after
+    while after is not None:
+        before = await ctx.jobs.get(after)
+        if before is None or (before.task_ids and (before.aborting or before.status is JobStatus.ABORTED)):
+            raise AbortedError("the upgrade before it in its group was aborted")
+        if before.status is JobStatus.RUNNING and not before.aborting:
+            await ctx.journal.job_follows(job.id, after)
+            return queued_after(await ctx.admission.store.cluster(before.cluster_id))
+        after = before.after
+    if job.after is not None:
+        await ctx.journal.job_follows(job.id, None)
+    return None
+
+
+async def last_hop(ctx: JobContext, job: Job) -> Wait | None:
+    """Let no hop begin unless the one before it has succeeded. The job ends if someone has aborted that task."""
+    hop = job.last_hop
+    if hop is None or (hop.status is TaskStatus.SUCCESS and ctx.next_image(job) is None):
+        return None
+    if hop.aborting:
+        raise AbortedError("the task of its hop was aborted")
+    return None if hop.status is TaskStatus.SUCCESS else Wait(WaitKind.OTHER, "its last hop", until=ctx.in_s(AGAIN_S))
+
+
+async def snapshot_first(ctx: JobContext, job: Job) -> Wait | None:
+    """Take a snapshot before the first hop, and wait until it is complete.
+
+    Checks first: whether the cluster has it. Its name follows from the job, so a crash leaves only one.
+    """
+    if job.task_ids or not job.snapshot or (image := ctx.next_image(job)) is None:
+        return None
+    now = ctx.in_s(0)
+    if (opens := next_opening(job.request.policy.windows, now)) > now:  # a snapshot of today would be old then
+        reason = f"its maintenance window, which opens at {opens:%Y-%m-%d %H:%M} UTC; then it takes its snapshot"
+        return Wait(WaitKind.OTHER, reason, until=opens)
+    return await _snapshot(ctx, f"before-{job.id[:8]}", image)
+
+
+async def _snapshot(ctx: JobContext, name: str, image: Image) -> Wait | None:
+    soon, description = ctx.in_s(_SNAPSHOT_POLL_S), f"Before the upgrade to {image.reference}"
+    try:
+        found = await ctx.snapshots.find(ctx.cluster, name)
+        found = found or await ctx.snapshots.create_under(ctx.journal.lease, ctx.cluster, name, description)
+    except (FencedError, StoreError):
+        raise
+    except BusyError as error:
+        return Wait(WaitKind.OTHER, f"its snapshot, which cannot begin yet: {error.message}", until=soon)
+    except ShardliftError as error:
+        return ctx.blocked(image, f"its snapshot cannot begin: {with_remedy(error)}", AGAIN_S)
+    if found.seen.state is SnapshotState.RUNNING:
+        return Wait(WaitKind.OTHER, f"its snapshot {name} to end", until=soon)
+    if found.seen.state is SnapshotState.SUCCESS:
+        return None
+    again = command("shardlift snapshot delete {} {}", ctx.cluster.name, name)
+    reason = f"its snapshot {name} is {found.seen.state}; remedy: remove the cause, then `{again}` lets it begin anew"
+    return ctx.blocked(image, reason, AGAIN_S)
+
+
+async def next_hop(ctx: JobContext, job: Job) -> Wait | None:
+    """Admit the task of the next hop, with the whole request.
+
+    Checks first: whether a hop is left. May run twice: one transaction stores the task, and counts the hop.
+    """
+    if (image := ctx.next_image(job)) is None:
+        return None
+    said: Wait | None = None
+
+    async def tick() -> None:
+        nonlocal said
+        await ctx.unless_aborted(job)
+        activities = ctx.admission.activities.of(job.cluster_id)
+        if activities and (waits := preparing(activities)) != said:
+            await ctx.journal.job_waits(job.id, waits)
+            said = waits
+
+    intent, keep = upgrade_intent(ctx.cluster, job.request), partial(ctx.journal.begin_hop, job)
+    try:
+        admitting = ctx.admission.admit(ctx.cluster, image, intent, keep=keep, lease=ctx.journal.lease)
+        task = await supervised(admitting, tick)
+    except (FencedError, StoreError, AbortedError):
+        raise
+    except ShardliftError as error:
+        return _refused(ctx, len(job.task_ids) + 1, image, error)
+    _log.info("upgrade path goes on", upgrade_path=job.id, hop=len(job.task_ids) + 1, task=task.id)
+    return None
+
+
+def _refused(ctx: JobContext, number: int, image: Image, error: ShardliftError) -> Wait:
+    findings = error.findings if isinstance(error, RefusedError) else ()
+    blocking = [one for one in findings if one.severity is Severity.BLOCK]
+    more = f"; there are {len(blocking) - 1} more findings" if len(blocking) > 1 else ""
+    why = f"{blocking[0]}{more}" if blocking else with_remedy(error)  # a finding contains its remedy
+    reason = f"hop {number} to {image.reference} cannot begin: {why}"
+    if isinstance(error, BusyError):
+        return Wait(WaitKind.OTHER, reason, until=ctx.in_s(AGAIN_S))
+    prepared = {one.rule for one in blocking} & {rule.__name__ for rule in HOST_RULES}
+    again_s = AFTER_FAILURE_S if prepared else _AFTER_HOST_ERROR_S if isinstance(error, DriverError) else AGAIN_S
+    return ctx.blocked(image, reason, again_s, findings=[one.as_dict() for one in blocking])
