@@ -1,4 +1,4 @@
-"""Read text and secrets as people and their programs save them: with a byte order mark, as UTF-16, or in Latin-1."""
+"""Reads text and secrets as editors and programs save them: with a byte order mark, as UTF-16, or in Latin-1."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Answers to CSS calls as their faults want them: errors, delays and cut connections."""
+"""Injects faults into the answers to CSS calls: errors, delays and cut connections."""
 
 from __future__ import annotations
 
@@ -39,7 +39,10 @@ _RETRY_LATER = frozenset({429, 503})
 
 
 class AnswerFaults:
-    """Only the owner of a cluster can meet its faults, or use them up. The list of clusters meets those of all."""
+    """Middleware that injects the faults of a cluster, but only into requests of its own project.
+
+    The list of clusters gets the faults of all clusters of that project.
+    """
 
     def __init__(self, app: ASGIApp, *, clusters: SimulatedClusters) -> None:
         self._app = app

@@ -24,7 +24,7 @@ router = APIRouter(include_in_schema=False)
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """The one user of an emulator. Each domain and each name of a project is right."""
+    """The one user of an emulator. The emulator accepts any domain and any project name."""
 
     user: str
     password: str

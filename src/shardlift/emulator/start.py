@@ -1,4 +1,4 @@
-"""An emulator's home as it was at the start, and the way back there."""
+"""Saves an emulator's state at its start, and restores it for a reset."""
 
 from __future__ import annotations
 

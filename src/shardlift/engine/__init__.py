@@ -1,1 +1,1 @@
-"""A cluster's REST API."""
+"""The client for a cluster's REST API. `protocol.py` has the interface, and `calls.py` each request."""

@@ -22,7 +22,7 @@ _PAUSES_S = (1.0, 5.0, 20.0, 60.0)  # while a node is too busy for a page
 
 
 class Copying:
-    """Begins at once. `per_second`: documents; it may change at any time. `state`: how far it is."""
+    """Copies in the background, at most `per_second` documents. That limit may change. `state`: the progress."""
 
     def __init__(self, transport: Transport, old: str, new: str, per_second: int) -> None:
         self._transport = transport

@@ -1,4 +1,4 @@
-"""When the certificates end that the URLs of a cluster present. OpenSearch tells that only to an administrator."""
+"""Reads in a TLS handshake when the certificates of a cluster expire. OpenSearch tells that only to administrators."""
 
 from __future__ import annotations
 

@@ -52,8 +52,8 @@ MOUNTS = Call(
 
 
 @dataclass
-class _Shelf:
-    """What we know of one repository so far. `fresh`: the snapshots for whose details we have just asked."""
+class _Listing:
+    """The snapshots of one repository, as far as we have read them. `fresh`: those whose details we just read."""
 
     name: str
     cluster_uuid: str | None
@@ -119,15 +119,15 @@ class RestSnapshots(ABC):
         return await self._ask(REPOSITORIES, repositories)
 
     async def snapshots(self, repository: str, detailed: Collection[str] | None = None) -> tuple[SnapshotSeen, ...]:
-        shelf = _Shelf(repository, await self._transport.identity.cluster_uuid())
+        listing = _Listing(repository, await self._transport.identity.cluster_uuid())
         try:
-            await self._list(shelf)
+            await self._list(listing)
         except EngineError as error:
             if error.status == HTTPStatus.NOT_FOUND:
                 return ()
             raise
-        await self._detail(shelf, shelf.remember() if detailed is None else shelf.snapshots.keys() & detailed)
-        return tuple(shelf.snapshots.values())
+        await self._detail(listing, listing.remember() if detailed is None else listing.snapshots.keys() & detailed)
+        return tuple(listing.snapshots.values())
 
     async def mounts(self) -> tuple[Mount, ...]:
         return await self._ask(MOUNTS, mounted)
@@ -156,60 +156,70 @@ class RestSnapshots(ABC):
         if found is None:
             return seen
         cluster_uuid = await self._transport.identity.cluster_uuid()
-        shelves = {one.name: _Shelf(one.name, cluster_uuid) for one in found if not one.read_only}
-        restored = (await self._or_none(self._restores()) if shelves else None) or {}
-        await asyncio.gather(*(self._survey(shelf, seen, restored) for shelf in shelves.values()))
-        judged = [replace(one, problem=shelves[one.name].problem) if one.name in shelves else one for one in found]
-        proven = {shelf.name: shelf.proven() for shelf in shelves.values()}
+        listings = {one.name: _Listing(one.name, cluster_uuid) for one in found if not one.read_only}
+        restored = (await self._or_none(self._restores()) if listings else None) or {}
+        await asyncio.gather(*(self._survey(listing, seen, restored) for listing in listings.values()))
+        judged = [replace(one, problem=listings[one.name].problem) if one.name in listings else one for one in found]
+        proven = {listing.name: listing.proven() for listing in listings.values()}
         return await asyncio.to_thread(with_backups, seen, judged, proven, restored)
 
     async def _restores(self) -> dict[str, Restore]:
         return await self._ask(restores_call(closed=await self._closed_count()), restores)
 
-    async def _survey(self, shelf: _Shelf, seen: Observation, restored: Mapping[str, Restore]) -> None:
+    async def _survey(self, listing: _Listing, seen: Observation, restored: Mapping[str, Restore]) -> None:
         """Read the repository as far as it answers in time. Note why if that is not all."""
         try:
             async with asyncio.timeout(self.repository_s):
-                await self._find_newest(shelf, seen, restored)
+                await self._find_newest(listing, seen, restored)
         except TimeoutError:
-            what = f"only {len(shelf.fresh)} of its {len(shelf.snapshots)} snapshots" if shelf.snapshots else "nothing"
-            shelf.problem = f"the engine has read {what} within {self.repository_s:.0f} s"
+            what = (
+                f"only {len(listing.fresh)} of its {len(listing.snapshots)} snapshots"
+                if listing.snapshots
+                else "nothing"
+            )
+            listing.problem = f"the engine has read {what} within {self.repository_s:.0f} s"
         except EngineError as error:
-            shelf.problem = error.message
+            listing.problem = error.message
             if error.status == HTTPStatus.FORBIDDEN:
                 self.refused.append(error.message)
 
-    async def _find_newest(self, shelf: _Shelf, seen: Observation, restored: Mapping[str, Restore]) -> None:
+    async def _find_newest(self, listing: _Listing, seen: Observation, restored: Mapping[str, Restore]) -> None:
         """Learn the times of all snapshots with a present index. Those that decide must be readable now."""
-        await self._list(shelf)
+        await self._list(listing)
         present = {index.name for index in seen.indices}
-        shelf.snapshots = {name: one for name, one in shelf.snapshots.items() if not present.isdisjoint(one.indices)}
-        finished = {name for name, one in shelf.snapshots.items() if one.state in _FINISHED}
-        unknown = finished.intersection(shelf.remember())
+        listing.snapshots = {
+            name: one for name, one in listing.snapshots.items() if not present.isdisjoint(one.indices)
+        }
+        finished = {name for name, one in listing.snapshots.items() if one.state in _FINISHED}
+        unknown = finished.intersection(listing.remember())
         while True:  # each round reads snapshots that it has not read before
-            judged = await asyncio.to_thread(with_backups, seen, (), {shelf.name: shelf.snapshots.values()}, restored)
-            asked = {one.snapshot for one in judged.backups.values()} - shelf.fresh or unknown - shelf.fresh
+            judged = await asyncio.to_thread(
+                with_backups, seen, (), {listing.name: listing.snapshots.values()}, restored
+            )
+            asked = {one.snapshot for one in judged.backups.values()} - listing.fresh or unknown - listing.fresh
             if not asked:
                 break
-            await self._detail(shelf, asked)
-            if any(shelf.snapshots[name].started_at is None for name in asked):  # the others may be gone too
-                await self._detail(shelf, finished - shelf.fresh)
-        lost = sorted(name for name in finished if shelf.snapshots[name].started_at is None)
+            await self._detail(listing, asked)
+            if any(listing.snapshots[name].started_at is None for name in asked):  # the others may be gone too
+                await self._detail(listing, finished - listing.fresh)
+        lost = sorted(name for name in finished if listing.snapshots[name].started_at is None)
         if lost:  # the engine says why if it may not leave the snapshot out
-            await self._read(details_call(shelf.name, lost[-1:], all_of_them=True), lambda _: None)
+            await self._read(details_call(listing.name, lost[-1:], all_of_them=True), lambda _: None)
 
-    async def _list(self, shelf: _Shelf) -> None:
-        shelf.snapshots = await self._read(snapshots_call(shelf.name), listed)
+    async def _list(self, listing: _Listing) -> None:
+        listing.snapshots = await self._read(snapshots_call(listing.name), listed)
 
-    async def _detail(self, shelf: _Shelf, names: Iterable[str]) -> None:
+    async def _detail(self, listing: _Listing, names: Iterable[str]) -> None:
         """Read the details of these snapshots, a few pages at a time."""
         pages = _pages(_likely_newest_first(names))
 
         async def work() -> None:
             for page in pages:
-                found = await self._read(details_call(shelf.name, page), lambda body: details(body, shelf.cluster_uuid))
+                found = await self._read(
+                    details_call(listing.name, page), lambda body: details(body, listing.cluster_uuid)
+                )
                 for name in page:
-                    shelf.learn(name, found.get(name))
+                    listing.learn(name, found.get(name))
 
         for result in await asyncio.gather(*(work() for _ in range(_PAGES_AT_ONCE)), return_exceptions=True):
             if result is not None:

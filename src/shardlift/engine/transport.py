@@ -46,7 +46,7 @@ _MASTER_SHARE = 0.8  # of an attempt's time; the rest lets the engine's own "no 
 
 
 class TooLargeError(aiohttp.ClientPayloadError):
-    """A broken or hostile node could send an answer without an end."""
+    """An answer exceeds the size limit. A broken or hostile node could send one without an end."""
 
 
 class Transport:

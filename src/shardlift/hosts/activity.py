@@ -1,4 +1,4 @@
-"""What each host does for a request that takes minutes, so that its person can watch."""
+"""Reports what each host does during a long request, such as a download, so that the operator sees progress."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The same work on many hosts, on some of them at a time."""
+"""Runs the same work on many hosts, with a limit on how many work at once."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable

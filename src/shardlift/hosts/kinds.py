@@ -12,7 +12,7 @@ class Kind:
 
     `created`: Shardlift creates and deletes such clusters, with up to `nodes_max` nodes. It only adopts all others.
     `real`: they have engines and data. `canary`: by default, the first node waits for approval. `sited`: only servers
-    in their network reach the hosts. `by_hand`: only people can work on the hosts.
+    in their network reach the hosts. `by_hand`: only an operator can work on the hosts.
     """
 
     created: bool = False

@@ -1,4 +1,8 @@
-"""What Shardlift does on the host of a node: files and processes."""
+"""The interfaces through which Shardlift works on the host of a node, with its files and processes.
+
+`Hosts` only asks. A `Driver` also stops, changes and starts nodes. `Machines`, `Provisioner` and `Revertible` add one
+ability each.
+"""
 
 # ruff: noqa: ARG002  # the methods name their arguments for those that implement them
 
@@ -16,12 +20,12 @@ from shardlift.system.program import Ended
 
 
 class HostUnreachableError(DriverError):
-    """Shardlift lost the host, or its time limit passed. What it last asked for may be done, undone or still run."""
+    """The connection to a host was lost, or timed out. The last command may have run, not run, or still be running."""
 
 
 @dataclass(frozen=True, slots=True)
 class Completed:
-    """A command that ended on a host. Silence is never an end: a lost connection raises HostUnreachableError.
+    """A command that ended on a host. A lost connection is no result: it raises HostUnreachableError.
 
     `code` is 128 and the signal's number if a signal ended it.
     """
@@ -69,7 +73,7 @@ class Stopped:
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """A backup of a node's configuration. `digest` is a sha256 of names and contents. `links`: files that are."""
+    """A backup of a node's configuration. `digest` is a sha256 of names and contents. `links`: its symbolic links."""
 
     digest: str
     files: tuple[str, ...]
@@ -81,9 +85,9 @@ class Backup:
 class Restored:
     """The result of `restore`. `already`: an earlier call has done the work.
 
-    `translated`: one line per setting that `restore` renamed or removed for the target. `kept`: names of files that
-    people had changed, and that therefore stay instead of those of the image. `diffs`: what `restore` has changed in
-    files that belong to people, without passwords.
+    `translated`: one line per setting that `restore` renamed or removed for the target. `kept`: names of files that the
+    operator had changed, and that therefore stay instead of those of the image. `diffs`: what `restore` has changed in
+    the operator's files, without passwords.
     """
 
     already: bool
@@ -242,7 +246,7 @@ class Driver(Hosts):
 
 
 class Machines(Driver):
-    """Nodes on machines of their own. These reboot, and a node can move to another one."""
+    """A driver whose nodes have machines of their own. It can reboot those, and move a node to another one."""
 
     async def foresee_moves(
         self, hosts: Mapping[str, NewHost], to_zones: Mapping[str, str], forced: ForcedZones | None
@@ -284,7 +288,7 @@ class Machines(Driver):
 
 
 class Provisioner(Driver):
-    """Nodes that Shardlift has created. So it adds others, and gives them other disks."""
+    """A driver for nodes that Shardlift creates itself. It can add and delete nodes, and swap their data folders."""
 
     @abstractmethod
     async def allocate(self, count: int, taken: frozenset[str]) -> tuple[tuple[str, int, int], ...]:
@@ -313,11 +317,11 @@ class Provisioner(Driver):
 
 
 class CannotRevertError(DriverError):
-    """The old engine cannot be had, or did not start before. The node has all files that it had."""
+    """The old engine is not available, or has failed to start before. No file of the node has changed."""
 
 
 class Revertible(Driver):
-    """Hosts that can give a node its old engine again."""
+    """A driver that can roll a node back to its old engine."""
 
     @abstractmethod
     async def revert(self, node: Node, *, key: str) -> str:
@@ -331,7 +335,7 @@ _Able = TypeVar("_Able", bound=Hosts)
 
 
 def able(hosts: Hosts, ability: Callable[[], _Able], to: str) -> _Able:
-    """Return the hosts, which must have this ability. Raises DriverError. `to`: what it is needed for."""
+    """Return the hosts as a driver with this ability. Raises DriverError if they lack it. `to`: what needs it."""
     if not isinstance(hosts, cast("type", ability)):  # mypy accepts no abstract class as `type[_Able]`
         raise DriverError(f"Shardlift cannot {to} on the hosts of this cluster", remedy="do it there yourself")
     return cast("_Able", hosts)

@@ -16,7 +16,7 @@ from shardlift.model import Image, NewHost, Node, NodeSeen
 
 
 class RestOnlyHosts(Hosts):
-    """Answers from the cluster. `open_engine` returns a client that this class closes."""
+    """Asks the cluster's REST API instead of the hosts. `open_engine` returns a client that this class closes."""
 
     def __init__(self, open_engine: Callable[[], Engine]) -> None:
         self._open_engine = open_engine

@@ -1,4 +1,4 @@
-"""Images that people describe in a TOML file, or give as an archive."""
+"""Reads an image that an operator describes in a TOML file, or gives as an archive."""
 
 from __future__ import annotations
 

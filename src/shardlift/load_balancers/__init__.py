@@ -1,1 +1,1 @@
-"""Load balancers in front of a cluster."""
+"""Traffic hooks: remove a node from the load balancer in front of its cluster, and put it back."""

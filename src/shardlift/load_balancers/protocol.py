@@ -25,7 +25,7 @@ class LoadBalancer(Protocol):
 
 
 class WithoutStatus(ABC):
-    """A load balancer that follows orders, but cannot say what its pools are and who is connected."""
+    """A load balancer that can remove and return nodes, but cannot report its pools and sessions."""
 
     @abstractmethod
     async def order(self, node: Node, action: TrafficAction) -> str:

@@ -1,4 +1,7 @@
-"""Which snapshot is the backup of an index, and which one an index lives on. Real and simulated clusters share this."""
+"""Which snapshot is the backup of an index, and from which one a searchable snapshot reads.
+
+Real and simulated clusters share this.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ _MOUNTED = (
 
 @dataclass(frozen=True, slots=True)
 class Restore:
-    """How an index came from a snapshot. `index`: its name in there."""
+    """The snapshot from which an index was restored. `index`: its name in that snapshot."""
 
     at: datetime
     repository: str
@@ -34,7 +37,7 @@ class Restore:
 
 @dataclass(frozen=True, slots=True)
 class Mount:
-    """An index that reads its documents from a snapshot. `uuid`: of the snapshot."""
+    """A searchable snapshot: an index that reads its documents from a snapshot. `uuid`: of that snapshot."""
 
     index: str
     snapshot: str
@@ -102,9 +105,9 @@ def _order(snapshot: SnapshotSeen) -> tuple[datetime, datetime]:
 
 
 def _doubt(repository: str, snapshot: SnapshotSeen, index: IndexSeen, restore: Restore | None) -> str | None:
-    """Return why the snapshot has only the name of this index, None if it has the index.
+    """Return why the snapshot may contain another index of the same name, None if it contains this one.
 
-    No engine says which id an index has in a snapshot, so times must tell.
+    No engine reports the id that an index has in a snapshot, so we compare times.
     """
     if snapshot.foreign:
         return "was taken of another cluster"

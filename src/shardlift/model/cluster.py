@@ -1,4 +1,4 @@
-"""Clusters and nodes as Shardlift keeps them: what should be, as opposed to `observation`, what was seen."""
+"""Clusters and nodes as Shardlift stores them. `observation` has what a running cluster reports."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from shardlift.model.values import Choice
 
 
 class Strategy(Choice):
-    """How a node is emptied and refilled; see the table in docs/strategies.md."""
+    """What happens to the shard copies of a node while it is upgraded; see the table in docs/strategies.md."""
 
     DRAIN = "drain"
     IN_PLACE = "in_place"
@@ -22,7 +22,7 @@ class Strategy(Choice):
 
     @property
     def empties(self) -> bool:
-        """Whether everything leaves a node before it stops."""
+        """Whether Shardlift evacuates all shard copies before a node stops."""
         return self in {Strategy.DRAIN, Strategy.SURGE}
 
     @property
@@ -32,7 +32,7 @@ class Strategy(Choice):
 
 
 class InstanceType(Choice):
-    """CSS words for what a node is for."""
+    """The type of a node, as the CSS API names it."""
 
     ESS = "ess"
     COLD = "ess-cold"

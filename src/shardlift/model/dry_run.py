@@ -48,7 +48,7 @@ class NodeForecast:
 
 @dataclass(frozen=True, slots=True)
 class Stuck:
-    """Copies of one index on one node that cannot move, mainly because of `decider`.
+    """Shard copies of one index on one node that cannot move, mainly because of the allocation decider `decider`.
 
     `held`: no other node has them started, so the evacuation cannot end. `shards` has the numbers of the first ones.
     `decisions` explain the first copy: one answer per decider, which counts the nodes.

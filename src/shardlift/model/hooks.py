@@ -63,7 +63,7 @@ class TrafficHook:
     backends: tuple[str, ...] = ()
 
     def leads_to(self, node: Node) -> bool:
-        """Return whether the load balancer knows nodes of this type."""
+        """Return whether the load balancer sends clients to nodes of this type."""
         return node.instance_type in self.types
 
     @property

@@ -65,7 +65,7 @@ class Image:
 
     @property
     def java(self) -> str:
-        """Which Javas it runs on, for people."""
+        """The Java releases that it runs on, as text."""
         return java_words(self.java_min, self.java_max, self.java_module)
 
     @property
@@ -75,6 +75,6 @@ class Image:
 
 
 def java_words(java_min: int, java_max: int, java_module: str | None) -> str:
-    """Which Javas an engine runs on, for people: `11 to 21`, `17 to 21 with the module jdk.jlink`."""
+    """Return the Java releases of an engine as text: `11 to 21`, `17 to 21 with the module jdk.jlink`."""
     module = f" with the module {java_module}" if java_module else ""
     return f"{java_min} to {java_max}{module}"

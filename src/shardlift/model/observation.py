@@ -1,6 +1,6 @@
-"""What was read from a live cluster at one moment, frozen. Rules and planner see nothing else.
+"""An observation: what Shardlift has read from a running cluster at one moment.
 
-None always means "not known" and is never treated as healthy.
+Rules and planner see nothing else. None always means "unknown", and never counts as healthy.
 """
 
 from __future__ import annotations
@@ -37,10 +37,11 @@ class CopyState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class HealthSeen:
-    """`GET _cluster/health`. `timed_out` is true when what was waited for did not come about in time.
+    """The answer of `GET _cluster/health`.
 
-    `pending_tasks` wait in the elected master's queue; `in_flight_fetch` counts questions to data nodes about the
-    copies on their disks, which go before an allocation.
+    `timed_out`: the condition of the request was not met in time. `pending_tasks`: cluster state updates in the queue
+    of the master. `in_flight_fetch`: unanswered requests of the master for the shard copies on the disks of data nodes;
+    it allocates only after them.
     """
 
     status: Health
@@ -159,7 +160,7 @@ class ShardCopy:
 
     @property
     def group(self) -> tuple[str, int]:
-        """All copies of one shard share this."""
+        """The index and the shard number, which all copies of one shard share."""
         return self.index, self.shard
 
     @property
@@ -207,7 +208,7 @@ class IndexSeen:
 
     @property
     def frozen(self) -> bool:
-        """Whether `_freeze` of Elasticsearch 7 has made it rest. Not an index of the frozen tier."""
+        """Whether `_freeze` of Elasticsearch 7 has frozen it. That is not the same as the frozen tier."""
         return self._is_on("index.frozen")
 
     @property
@@ -336,7 +337,7 @@ class Observation:
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """One decider's word on one shard copy: `verdict` is NO, THROTTLE or YES."""
+    """The answer of one allocation decider about one shard copy: `verdict` is NO, THROTTLE or YES."""
 
     decider: str
     verdict: str
@@ -361,7 +362,7 @@ class Explanation:
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """A wish to move one started copy from one node to another, all by node name."""
+    """A request to relocate one started shard copy from one node to another. Both are node names."""
 
     index: str
     shard: int
@@ -384,7 +385,7 @@ class MoveVerdict:
 
 @dataclass(frozen=True, slots=True)
 class RetainedCopy:
-    """What the engine would have to send a copy that comes back: operations it retains for it, or all files.
+    """The retention lease of one shard copy. It decides whether the copy recovers by operations or by files.
 
     `behind`: operations that its peer recovery retention lease still retains although the copy has them. Leases are
     renewed every 30 s, this one last `age_s` ago. `docs`: documents of the shard.
@@ -399,11 +400,11 @@ class RetainedCopy:
 
     @property
     def rebuilt(self) -> bool:
-        """Whether the copy's files would be sent anew although it kept them, were its node to leave now.
+        """Whether the engine would send all files of the copy again, if its node stopped now.
 
-        The engines end the lease of a copy that is away when it retains more operations than a tenth of the shard's
-        documents (`index.recovery.file_based_threshold`; ReplicationTracker, Elasticsearch from 7.6 on and OpenSearch),
-        and without a lease copy files. Half of that here: clients write on until the node has left.
+        The engine ends the lease of a missing copy once it retains more operations than a tenth of the shard's
+        documents (`index.recovery.file_based_threshold`; ReplicationTracker, since Elasticsearch 7.6 and in
+        OpenSearch). We use half of that limit, because clients continue to write until the node has stopped.
         """
         return self.behind > self.docs * _LEASE_SHARE
 
@@ -426,5 +427,5 @@ class Recovery:
 
     @property
     def key(self) -> str:
-        """Names this recovery for as long as the cluster lives."""
+        """An id of this recovery that is unique within the cluster."""
         return f"{self.index}/{self.shard}/{self.target}/{self.started_at_ms}"

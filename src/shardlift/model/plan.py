@@ -1,4 +1,8 @@
-"""The plan: data, decided once, walked by the executor without further choices."""
+"""The plan of a task: which nodes stop, in which order, and what happens to each.
+
+The planner makes all choices once, and the executor follows them. The database stores a plan as JSON, by the names of
+its fields.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,7 @@ def forced_setting(attribute: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Leaving:
-    """Copies that move from one node, and their bytes."""
+    """The shard copies that move off one node before it stops, and their total size."""
 
     copies: int
     size_bytes: int
@@ -36,8 +40,11 @@ class Leaving:
 
 @dataclass(frozen=True, slots=True)
 class FinalBalancing:
-    """What the engine moves by itself: bytes that the busiest node sends or takes, and in how many rounds, since it
-    moves few copies at a time."""
+    """An estimate of the rebalancing that the engine does by itself after the last node.
+
+    `size_bytes`: what the busiest node sends or receives. `rounds`: how many groups of relocations follow each other,
+    because the engine relocates only a few copies at a time.
+    """
 
     size_bytes: int
     rounds: int
@@ -45,12 +52,15 @@ class FinalBalancing:
 
 @dataclass(frozen=True, slots=True)
 class NewHost:
-    """Another host for a node. `name`: what people call it. `source`: the node's present address.
+    """The host to which a node moves.
 
-    `address`: its new one, and `free_bytes`: the room for its data there. Both are unknown (empty, None) if Shardlift
-    cannot ask the host. `model`: the old host is dead, and the node gets its configuration from this other node.
-    `zone_attribute`: the node's attribute that has its zone. `names`: each name of the old host, with the name or
-    address that replaces it. Both are empty in a plan of an older release.
+    `name`: the name that the operator gave. `source`: the present address of the node. `address`: its new address.
+    `free_bytes`: the free disk space for its data there. The last two are empty and None if Shardlift cannot reach the
+    host.
+
+    `model`: set if the old host is dead; the node then gets the configuration of the node with this name.
+    `zone_attribute`: the node attribute that contains the zone. `names`: each name of the old host, with the name or
+    address that replaces it. The last two are empty in a plan of an older release.
     """
 
     name: str
@@ -63,34 +73,37 @@ class NewHost:
 
     @property
     def renamed(self) -> dict[str, str]:
-        """The address and the names of the new host, by those of the old one."""
+        """Map the address and each name of the old host to those of the new host."""
         return dict(self.names) | {self.source: self.address}
 
     @property
     def reverted(self) -> dict[str, str]:
-        """The same for the way back. Of several old names with one successor, the address counts, or the last."""
+        """Map the new names to the old ones, for a move back.
+
+        If several old names have the same new one, the old address wins, or else the last name.
+        """
         return {new: old for old, new in self.renamed.items()}
 
 
 @dataclass(frozen=True, slots=True)
 class NodePlan:
-    """What happens to one node. `node_id` and `name` stay the same through the upgrade.
+    """What happens to one node. `node_id` and `name` stay the same during the task.
 
-    `drained`: all copies leave the node before it stops. `moves_last_copies`: only copies that are started nowhere else
-    leave it. `fresh_data`: the node comes back with an empty data folder. `repair`: the node was already out of the
-    cluster when Shardlift made the plan. `canary`: the node takes no shard copies until an operator approves it.
-    `from_version`: empty if unknown. `to_zone`: the new zone; None if the node stays in its zone.
+    `drained`: Shardlift evacuates all shard copies before the node stops. `moves_last_copies`: it evacuates only those
+    of shards that have no other started copy. `fresh_data`: the node rejoins with an empty data folder. `repair`: the
+    node was already out of the cluster when Shardlift made the plan. `canary`: the node takes no shard copies until an
+    operator approves it. `from_version`: empty if unknown. `to_zone`: the new zone, None if the zone stays. `host`: set
+    if the node moves to another host.
 
-    `spare`: the spare node that joins before copies leave this node. `fills`: the node that takes these copies: the
-    spare node, or the node before this one, which is empty by then. The last node that shares a spare node ends it. It
-    `takes_over` the data folder of the stopped spare node, or it `empties_spare`: the copies move back to it.
+    With the strategy `surge`, several nodes share one spare node. `spare` is its name. `fills` names the node that
+    receives the copies of this node: first the spare node, and then the node that was upgraded just before, which is
+    empty. The last of these nodes removes the spare node in one of two ways. `takes_over`: it gets the data folder of
+    the stopped spare node. `empties_spare`: the copies relocate from the spare node back to it.
 
-    `spare_zone`: set if the spare node is a temporary master, with the zone in which it votes while masters without
-    data change zones. It joins before the first of them stops, and leaves when the last one is back.
+    `spare_zone`: set if the spare node is a temporary master, with the zone in which it votes while dedicated masters
+    change zones. It joins before the first of them stops, and leaves when the last one has rejoined.
 
-    `host`: set if the node moves to another host.
-
-    `leaving`: what leaves the node before it stops, by the dry run. Only the ETA uses it. None without a dry run.
+    `leaving`: what the dry run expects to move off the node, None without a dry run. Only the ETA uses it.
     """
 
     node_id: str
@@ -112,25 +125,26 @@ class NodePlan:
 
     @property
     def has_temporary_master(self) -> bool:
-        """Whether its spare is an extra master."""
+        """Whether its spare node is a temporary master, which holds no shards."""
         return self.spare_zone is not None
 
     @property
     def creates_spare(self) -> bool:
-        """Whether its spare has to be made and started before anything leaves it: it is the first that fills it."""
+        """Whether it is the first node that uses its spare node, so that Shardlift must create and start that one."""
         return self.spare is not None and self.fills == self.spare
 
     @property
     def spares_away(self) -> frozenset[str]:
-        """Names of those that are away when this node is, and are no nodes of the plan."""
+        """The name of the spare node if that one stops together with this node, to hand over its data folder."""
         return frozenset({self.spare}) if self.takes_over and self.spare else frozenset()
 
 
 @dataclass(frozen=True, slots=True)
 class ZoneChange:
-    """A change of zones as it was asked for, in the words of CSS, and where the nodes of that type are at its end.
+    """A request to move nodes to other zones, with the field names of CSS, and its result.
 
-    `source` and `target` are zone names, joined by commas where there are several. `final` has (zone, node names).
+    `source` and `target` are zone names, joined by commas. `final`: each zone, with the names of the nodes of the type
+    `inst_type` that are there in the end.
     """
 
     inst_type: str
@@ -141,21 +155,19 @@ class ZoneChange:
 
     @property
     def spreads(self) -> bool:
-        """Whether nodes are dealt over several zones, not moved from one to another."""
+        """Whether the request spreads the nodes over several zones, instead of moving them from one zone to another."""
         return self.migrate_type == MULTI_AZ_CHANGE and "," in self.target
 
 
 @dataclass(frozen=True, slots=True)
 class ForcedZones:
-    """What a change of zones makes of the list of forced zones (`setting`).
+    """How a change of zones changes the values of forced awareness (`setting`).
 
-    A forced zone takes its share of places from all others, with or without data nodes in it. So the list is shortened
-    before the first node goes, and extended after the last: at no moment does it name a zone of the change in which no
-    data node is.
+    The engine reserves a share of the shard copies for each forced zone, and leaves them unassigned if that zone has no
+    data node. So Shardlift removes zones from the list before the first node moves, and adds zones after the last one.
 
-    `emptied`: forced zones that no data node is in at the end. `filled`: zones that data nodes are in then, were not
-    before, and that are not forced. `configured`: the list as the nodes' own configuration has it, where no request
-    has set one.
+    `emptied`: forced zones that lose all their data nodes. `filled`: zones that get their first data nodes, and are not
+    forced yet. `configured`: the list in the configuration files of the nodes, if no cluster setting overrides it.
     """
 
     emptied: tuple[str, ...]
@@ -168,13 +180,18 @@ class ForcedZones:
         return forced_setting(self.attribute)
 
     def during(self, forced: Iterable[str]) -> tuple[str, ...]:
-        """That list while nodes are taken. It may be empty, which forces nothing: were its only zone kept in it, that
-        one would still take its share of places from the others once its last node has left it."""
+        """Return the forced zones while nodes move: `forced` without the zones that lose their data nodes.
+
+        The result may be empty, which forces nothing. If the only zone stayed in the list, the engine would still
+        reserve copies for it after its last node has left.
+        """
         return tuple(zone for zone in forced if zone not in self.emptied)
 
     def after(self, forced: Iterable[str], here: Collection[str]) -> tuple[str, ...]:
-        """That list once all nodes have moved, with data nodes in the zones `here`. The same when asked of its own
-        answer, so that it may be asked again after a crash."""
+        """Return the forced zones after the last node. `here`: the zones that have data nodes then.
+
+        It is idempotent, so the executor may call it again after a crash.
+        """
         kept = (zone for zone in forced if zone not in self.emptied or zone in here)
         new = (zone for zone in self.filled if zone in here)
         return tuple(dict.fromkeys((*kept, *new))) or tuple(sorted(here))
@@ -182,13 +199,14 @@ class ForcedZones:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Batches of nodes in the order they are taken, all to `image_id`. A batch holds nodes of one zone only.
+    """The batches of nodes of one task, in their order. The nodes of a batch are in one zone, and stop together.
 
-    `forced`: what becomes of the forced zones, None where that is nothing. `aware`: once all nodes are done, copies are
-    kept apart by zone, which they were not before. `zone_attribute`: the nodes' attribute that has their zone.
+    `image_id`: the target of all nodes. `zones`: the requested change of zones, if any. `forced`: None if forced
+    awareness does not change. `aware`: Shardlift turns on zone awareness after the last node. `zone_attribute`: the
+    node attribute that contains the zone.
 
-    Only the ETA uses the last two fields, which are None in a plan of an older release. `balancing` is the final
-    balancing after the last node. `balancing_max_s` is its time limit, from the settings when the task was created.
+    Only the ETA uses the last two fields, which are None in a plan of an older release. `balancing`: the estimate of
+    the final balancing. `balancing_max_s`: its time limit, from the settings when the task was created.
     """
 
     cluster_id: str
@@ -208,6 +226,8 @@ class Plan:
 
     @property
     def balances_at_end(self) -> bool:
-        """Whether the engine has copies to move once all nodes are done. With spares alone it has none: the last node
-        has the share of the first."""
+        """Whether the engine has shard copies to rebalance after the last node.
+
+        With spare nodes it has none, because the last node ends up with the copies of the first one.
+        """
         return self.aware or any(node.drained and node.spare is None for node in self.nodes)

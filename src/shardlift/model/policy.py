@@ -74,9 +74,9 @@ class Window:
         return f"{days} {_clock(self.begin_min)}-{_clock(self.end_min)} {self.zone}"
 
     def spans(self, now: datetime) -> list[tuple[datetime, datetime]]:
-        """Begin and end, in UTC, of each time that it is open from the day before `now` to two weeks after.
+        """Return begin and end, in UTC, of each opening from the day before `now` until two weeks after it.
 
-        Two, because a window of an hour that the clock is put forward over is not open in that week.
+        One week is not enough: daylight saving time can skip a window of one hour.
         """
         here = zone(self.zone)
         today = now.astimezone(here).date()
@@ -94,8 +94,9 @@ class Window:
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """`canary`: the first node comes back without shards and waits for approval. Without windows, it is always open.
+    """How a task goes from one node to the next, and who works on the hosts.
 
+    `canary`: the first node rejoins without shards and waits for approval. Without `windows`, a node may always begin.
     `by_hand`: a person works on the hosts, and Shardlift does the rest. `host_command`: this program does instead.
     While a node is away for its restart, its host runs `script` (a file of the server), and then reboots if `reboot`.
     """
@@ -110,7 +111,7 @@ class Policy:
 
     @property
     def operated(self) -> bool:
-        """Whether somebody else than Shardlift works on the hosts. Then nodes always keep their disks."""
+        """Whether an operator or their program works on the hosts. Then nodes always keep their disks."""
         return self.by_hand or bool(self.host_command)
 
 

@@ -40,9 +40,10 @@ class Deprecation:
 
 @dataclass(frozen=True, slots=True)
 class HostSeen:
-    """What a node reports of its host. `settings`: of its configuration file. `own_java`: not the engine's bundled one.
+    """What a node reports about its host over the REST API.
 
-    `java` is the feature release, such as 21. `collectors`: the garbage collectors, such as `G1 Young Generation`.
+    `settings`: those of its configuration file. `own_java`: it does not run on the engine's bundled Java. `java`: the
+    feature release, such as 21. `collectors`: the garbage collectors, such as `G1 Young Generation`.
     """
 
     node: str
@@ -54,12 +55,13 @@ class HostSeen:
 
 @dataclass(frozen=True, slots=True)
 class Readiness:
-    """`expiry`: until when each certificate of the node that answered is valid, by its path on that node.
+    """What the rules need to know to say whether a cluster is ready for a newer release.
 
-    `old_security`: whether the security plugin's documents have the format that OpenSearch 3 does not read.
-    `agents`: the programs that have called the node that answered, such as `Filebeat/7.17.0`.
-    `served`: until when the certificate at each URL is valid; it may be that of a proxy.
-    `open_searches`: the contexts of scrolls and points in time on each node that has any, one for each shard.
+    `expiry`: until when each certificate of the node that answered is valid, by its path on that node. `old_security`:
+    whether the security plugin's documents have the format that OpenSearch 3 does not read. `agents`: the programs that
+    have called the node that answered, such as `Filebeat/7.17.0`. `served`: until when the certificate at each URL is
+    valid; it may be that of a proxy. `open_searches`: the contexts of scrolls and points in time on each node that has
+    any, one for each shard.
     """
 
     templates: tuple[TemplateSeen, ...] = ()

@@ -1,4 +1,4 @@
-"""Indices that are built again on the present version, because a newer one cannot open them."""
+"""Indices that Shardlift rebuilds on the present version, because the next version cannot open them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a simulated cluster is made with, and the faults that can be asked of it."""
+"""The options of a simulated cluster, and the faults that a test can inject into it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,9 @@ SPEED_MAX = 10_000.0
 
 @dataclass(frozen=True, slots=True)
 class Simulation:
-    """`data_bytes`: of all primaries, spread evenly over `indices`. `replicas` None: one where there is a second node.
+    """The data and the speed of a simulated cluster.
+
+    `data_bytes`: of all primaries, spread evenly over `indices`. `replicas` None: one where there is a second node.
 
     `speed`: seconds of the cluster's own time that pass in one second, more than 0, at most `SPEED_MAX`.
     """
@@ -25,7 +27,7 @@ class Simulation:
 
 
 class FaultKind(Choice):
-    """What can go wrong on demand. docs/emulator.md has a line for each."""
+    """The faults that a test can inject. docs/emulator.md has a line for each."""
 
     STEP = "step"
     CALL = "call"

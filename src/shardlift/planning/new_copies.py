@@ -1,4 +1,4 @@
-"""The shards of a new index need a moment to start. That is no problem of the cluster. Pure."""
+"""Keeps rules from reporting the shards of a new index, which need a moment to start. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _SETTLED = frozenset({CopyState.STARTED, CopyState.RELOCATING})
 
 
 def must_observe_again(seen: Observation) -> bool:
-    """Return whether copies start now. The health and the shards come from two calls, so one of them can be newer."""
+    """Return whether shard copies are starting. Health and shards come from two calls, so they can disagree then."""
     return bool(seen.health.initializing) or any(
         copy.state is CopyState.INITIALIZING or copy.unassigned_reason == _NEW
         for copy in seen.shards
@@ -23,7 +23,7 @@ def must_observe_again(seen: Observation) -> bool:
 
 
 def without_new_indices(before: Observation, now: Observation) -> Observation:
-    """Return the second look without the indices that are younger than the first one, or that still start."""
+    """Return `now` without the indices that were created since `before`, and without new ones that still start."""
     old = {index.name for index in before.indices} - _starting(now)
     indices = tuple(index for index in now.indices if index.name in old)
     shards = tuple(copy for copy in now.shards if copy.index in old)

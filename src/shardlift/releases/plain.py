@@ -1,4 +1,4 @@
-"""Releases without an archive here. Hosts of adopted clusters can install them from their own package sources."""
+"""Releases without an archive in the catalogue. Adopted hosts can install them from their own package sources."""
 
 from __future__ import annotations
 

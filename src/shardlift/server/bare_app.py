@@ -1,4 +1,4 @@
-"""An app without routes: its state, the audit log, and one shape for all errors."""
+"""A FastAPI app without routes, but with its state, the audit log, and one format for all errors."""
 
 from __future__ import annotations
 

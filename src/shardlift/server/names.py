@@ -1,4 +1,4 @@
-"""Shapes of the names and numbers that callers send."""
+"""Validates the ids, names and numbers in requests."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The operating system: clock, processes, certificates and memory."""
+"""What Shardlift needs of the operating system: the clock, processes and certificates. Also a cache in memory."""

@@ -1,4 +1,4 @@
-"""A cache for what was used last, with a limit on its total weight."""
+"""A least-recently-used cache with a limit on the total weight of its values."""
 
 from __future__ import annotations
 

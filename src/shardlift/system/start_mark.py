@@ -1,4 +1,4 @@
-"""Recognize a process again, although the kernel reuses its pid."""
+"""Identifies a process by its start time, because the kernel reuses pids."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""What people read and copy: names that others choose, requests, and commands.
+"""Quotes names for output, and builds the requests and commands that an operator can copy.
 
 Whoever may create an index or configure a node chooses its name. Here, a name always stays one name: it never becomes a
 pattern, an option of the terminal, or a command of its own. All outputs use these functions.

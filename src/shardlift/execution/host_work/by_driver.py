@@ -20,13 +20,13 @@ _PROCESS_LOOK_S = 2.0  # each look costs the host processor time, which its engi
 
 
 class ByDriver:
-    """It implements `HostWork`. The host knows what it has done for this task."""
+    """Implements `HostWork` with calls of the driver. The host records what it has done for this task."""
 
     async def backup(self, ctx: StepContext) -> Outcome:
         ctx.check_lease()
         backup = await ctx.driver.backup(ctx.node, key=ctx.task_id)
         host = ctx.plan.host
-        if host is not None and host.address != ctx.node.address:  # bring what people have edited since the task began
+        if host is not None and host.address != ctx.node.address:  # bring what operators edited since the task began
             await ctx.machines.move_in(ctx.node, host, key=ctx.task_id, zone=ctx.plan.to_zone)
         plugins = [f"{plugin.name} {plugin.version}" for plugin in backup.plugins]
         content = f"{counted(len(backup.files), 'file')} and {counted(len(plugins), 'plugin name')}"

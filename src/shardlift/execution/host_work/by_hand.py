@@ -31,7 +31,7 @@ _RULE_S = 15.0
 
 
 class ByHand(ByOthers):
-    """It implements `HostWork`. The person does everything between stop and start."""
+    """Implements `HostWork` by telling an operator what to do between stop and start, and waiting for it."""
 
     async def stop(self, ctx: StepContext) -> Outcome:
         todo, watch = "", _Watch(ctx)
@@ -85,7 +85,7 @@ class ByHand(ByOthers):
 
 
 class _Watch:
-    """Looks whether the running node may stop, and asks a person to wait if it may not."""
+    """Checks repeatedly whether the running node may stop, and asks the operator to wait while it may not."""
 
     def __init__(self, ctx: StepContext) -> None:
         self._ctx = ctx

@@ -1,4 +1,7 @@
-"""What a person and a program have in common. Shardlift sees their work in the cluster, and takes nobody's word."""
+"""What an operator and a program have in common when they work on a host.
+
+Shardlift verifies their work in the cluster, and does not rely on what they report.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from shardlift.model import NodeSeen, SubStep
 
 
 class ByOthers:
-    """They take care of files and plugins while they replace the engine."""
+    """Skips backup, configuration and plugins: whoever replaces the engine takes care of them."""
 
     async def backup(self, _ctx: StepContext) -> Outcome:
         return Outcome("Left to the person or the program that works on the host.")

@@ -27,7 +27,7 @@ def program_in(progress: Mapping[str, object]) -> Mapping[str, object]:
 
 
 class ByProgram(ByOthers):
-    """It implements `HostWork`."""
+    """Implements `HostWork` by running the operator's program."""
 
     async def stop(self, ctx: StepContext) -> Outcome:
         evidence = await _run(ctx, "stop")

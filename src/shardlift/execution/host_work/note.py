@@ -1,4 +1,4 @@
-"""What a person needs to know who finds a node stopped while Shardlift is lost."""
+"""The note on the host of a stopped node. It tells an operator how to finish the node if Shardlift is lost."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""What sub-steps do with nodes: add spare ones, wait for them, and bring failed ones back."""
+"""What sub-steps do with nodes: check that one may stop, wait for it, add spare ones, and roll failed ones back."""

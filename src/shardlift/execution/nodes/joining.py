@@ -1,4 +1,4 @@
-"""The wait for a node that is to join. The master answers at that moment, so nobody has to ask often."""
+"""Waits until a node joins, with a long poll of the cluster health."""
 
 from __future__ import annotations
 

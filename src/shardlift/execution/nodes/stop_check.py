@@ -1,4 +1,4 @@
-"""Whether the cluster can do without a node at this moment."""
+"""The last check before a node stops: no other node is away, the rest can elect a master, and no last copy is on it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from shardlift.text.readable import some
 
 
 async def why_not_stop(ctx: StepContext) -> StepFailedError | None:
-    """Return why the cluster cannot do without the node now, None if it can."""
+    """Return why the node must not stop now, None if it may."""
     members = await ctx.engine.nodes()
     if away := await _away(ctx, members):
         return _missing(ctx, away, members)
@@ -38,7 +38,7 @@ async def why_not_stop(ctx: StepContext) -> StepFailedError | None:
 
 
 async def rule_input_for_stop(ctx: StepContext) -> RuleInput:
-    """Look at the cluster, and return what the rules need to say whether the node may stop now."""
+    """Observe the cluster, and return the input with which the rules decide whether the node may stop now."""
     return replace(
         await ctx.rule_input(await ctx.engine.observe()),
         node_plan=ctx.plan,

@@ -1,4 +1,4 @@
-"""The way back: a node that failed after its engine was changed starts with its old version again.
+"""Rolls a node back: if it fails after its engine was replaced, Shardlift starts it with its old version again.
 
 An engine marks the data when it first opens them, and an older version then refuses them. Nobody sees this mark from
 outside, so Shardlift tries it. If the old version refuses, the node gets the new one again, and waits for a repair.
@@ -21,7 +21,10 @@ _log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class WayBack:
-    """`returned`: the node is in the cluster again, with its old version. `note` explains the decision."""
+    """The result of a rollback.
+
+    `returned`: the node is in the cluster again, with its old version. `note` explains the decision.
+    """
 
     returned: bool
     note: str

@@ -1,4 +1,4 @@
-"""Indices that appear after sub-step 0, and have their only copy on the node. They leave it like the earlier ones."""
+"""Evacuates the only shard copies of indices that clients have created since sub-step 0."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ _NEW = "INDEX_CREATED"
 
 @dataclass(frozen=True, slots=True)
 class LateCopies:
-    """`leaving`: the shards that are on their way. `stuck`: why others cannot move."""
+    """The state of these copies.
+
+    `leaving`: the shards that are on their way. `stuck`: why others cannot move.
+    """
 
     leaving: frozenset[Group] = frozenset()
     stuck: tuple[Finding, ...] = ()

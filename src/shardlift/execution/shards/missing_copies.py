@@ -1,4 +1,4 @@
-"""What a task says about shard copies that are unassigned after their node has returned."""
+"""Explains why shard copies are still unassigned after their node has rejoined."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Retention leases: before a node stops in place, the engine should know which operations its copies have."""
+"""Waits for retention leases before a node stops in place, so that its copies can later recover by operations."""
 
 from __future__ import annotations
 

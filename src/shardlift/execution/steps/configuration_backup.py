@@ -1,4 +1,4 @@
-"""Sub-step 5: a copy of the node's configuration, off the node."""
+"""Sub-step 5: a backup of the node's configuration."""
 
 from __future__ import annotations
 

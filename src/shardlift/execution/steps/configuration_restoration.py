@@ -7,7 +7,7 @@ from shardlift.execution.host_work import host_work
 
 
 async def configuration_restoration(ctx: StepContext) -> Outcome:
-    """Fit the node's configuration to the target version. It gets the new defaults, and people's lines stay.
+    """Fit the node's configuration to the target version. It gets new defaults; the operator's lines stay.
 
     Checks first: whether the node got another engine or zone at all. May run twice: a file that fits already does
     not change again.

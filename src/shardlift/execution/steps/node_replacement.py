@@ -10,7 +10,7 @@ async def node_replacement(ctx: StepContext) -> Outcome:
     """Switch the stopped node to the target engine by one atomic rename.
 
     If the plan says so, the node gets an empty data path, or the data folder of its spare node. The old data stays on
-    the host until the node is back. If the node is only restarted, its host now does the operator's errands.
+    the host until the node is back. If the node is only restarted, its host now runs the script, and reboots.
 
     Checks first: whether the cluster misses data, before the old data path is set aside. May run twice: the host
     records the switch by task, and does not repeat it.

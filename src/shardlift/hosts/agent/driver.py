@@ -1,4 +1,4 @@
-"""What Shardlift does alike for nodes over SSH and on this machine. The host agent does the work."""
+"""The base class of the drivers for SSH and for this machine. Both let the host agent do the work."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _ENDED = (UnitState.STOPPED, UnitState.FAILED)
 
 
 class AgentDriver(Driver):
-    """Subclasses say where a node is, how it starts, and where its releases come from."""
+    """A driver that calls the host agent. Subclasses say where a node is, how it starts, and how it gets a release."""
 
     @abstractmethod
     def agent(self, node: Node) -> NodeAgent: ...

@@ -1,4 +1,7 @@
-"""The verbs of the host agent with which a node moves to another host. `shell/` has them in moves, spare and settle."""
+"""Typed calls of the verbs of the host agent that move a node to another host.
+
+The verbs are in `moves.sh`, `spare.sh` and `settle.sh` of `shell/`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The verbs of the host agent that every node has, be it a systemd unit or a folder on this machine."""
+"""Typed calls of the verbs of the host agent that work for each node: a systemd unit, or a folder on this machine."""
 
 from __future__ import annotations
 
@@ -37,7 +37,9 @@ class UnitState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class UnitProcess:
-    """`pid` is 0 without a process. `started_at_s` is in seconds since 1970, None if the unit never ran.
+    """The engine process of a unit.
+
+    `pid` is 0 without a process. `started_at_s` is in seconds since 1970, None if the unit never ran.
 
     `result` is systemd's word for the last end, such as `success`, `exit-code`, `signal` or `oom-kill`.
     """
@@ -59,9 +61,9 @@ def joined(*parts: str) -> bytes:
 
 
 class NodeAgent(ABC):
-    """Every call can be repeated.
+    """Calls the host agent for one host. Each call is idempotent.
 
-    All calls raise DriverError with cause and remedy, and HostUnreachableError if nobody knows what happened.
+    All calls raise DriverError with cause and remedy, and HostUnreachableError if the result is unknown.
     """
 
     silent_s = 0.0
@@ -71,7 +73,7 @@ class NodeAgent(ABC):
 
     @property
     def patient(self) -> Self:
-        """The same agent, which asks again while the host is silent, up to a minute. It never guesses."""
+        """The same agent, but it repeats a call for up to a minute while the host does not answer."""
         other = copy.copy(self)
         other.silent_s = _SILENT_S
         return other
@@ -149,7 +151,7 @@ class NodeAgent(ABC):
 
 
 class Answer:
-    """Lines of a name and its values, separated by tabs."""
+    """The output of a verb. Each line has a name and its values, separated by tabs."""
 
     def __init__(self, stdout: bytes) -> None:
         self._lines = [line.split("\t") for line in stdout.decode(errors="replace").split("\n") if line]

@@ -33,7 +33,7 @@ _SECONDS = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86_400, "
 
 
 class JobState(StrEnum):
-    """An installation. `interrupted`: the host rebooted, or something killed it. Begin it again."""
+    """The state of a package installation. `interrupted`: the host rebooted, or something killed it; begin it again."""
 
     NONE = "none"
     RUNNING = "running"
@@ -61,7 +61,10 @@ class EngineFound:
 
 @dataclass(frozen=True, slots=True)
 class Installation:
-    """`version` is set once it is done. `failure` and `remedy` are empty unless it failed."""
+    """The progress of a package installation.
+
+    `version` is set once it is done. `failure` and `remedy` are empty unless it failed.
+    """
 
     state: JobState
     version: str

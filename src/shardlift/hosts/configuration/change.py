@@ -1,4 +1,4 @@
-"""A configuration file of people, changed for another release, and what to tell these people about it."""
+"""An operator's configuration file, translated for another release, with a diff and notes about the changes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _SECRET = re.compile(r"((?:password|passphrase|secret|token)[^\s:=]{0,64}[ \t]*[
 class Change:
     """A file for the target. `diff` is unified, hides passwords, and is empty if the file stays as it is.
 
-    `notes` has one sentence for each line of these people that Shardlift changes.
+    `notes` has one sentence for each of the operator's lines that Shardlift changes.
     """
 
     content: bytes
@@ -40,7 +40,7 @@ def encoded(text: str) -> bytes:
 
 
 def shown(text: str) -> str:
-    """Return the text for people, without the values of passwords."""
+    """Return the text to show, without the values of passwords."""
     return _SECRET.sub(r"\1***", encoded(text).decode("utf-8", "replace"))
 
 

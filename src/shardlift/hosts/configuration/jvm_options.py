@@ -1,4 +1,4 @@
-"""Fit a node's `jvm.options` to another release: the lines of people stay, and the vendor's defaults are the new ones.
+"""Fits a node's `jvm.options` to another release: the operator's lines stay, and the vendor's defaults are replaced.
 
 These functions are pure. So the rehearsal can show the changes, and the upgrade makes the same ones later.
 """
@@ -25,7 +25,7 @@ _NAME = re.compile(r"-Xmn|-Xss|-Xlog:[^:]*|-XX:[+-]?(?!CompileCommand)\w+|-D[^=]
 
 
 def with_defaults(name: str, own: bytes, new: bytes | None, java: int, old: bytes | Release | None) -> Change:
-    """Return any file that releases bring, with the new defaults. If people's lines cannot be merged, theirs stays."""
+    """Merge the new defaults into any file of a release. If that is not possible, the operator's file stays."""
     if new is not None and own == old:
         return Change(new, "", ())  # as any package manager does, without a word
     if new is not None and old is not None and name == OPTIONS:
@@ -37,9 +37,9 @@ def with_defaults(name: str, own: bytes, new: bytes | None, java: int, old: byte
 
 
 def translate_jvm_options(own: bytes, new: bytes, java: int, old: bytes | Release) -> Change:
-    """Return the node's file with the defaults of the new release, and with all that people have changed.
+    """Return the node's file with the defaults of the new release, and with all changes of the operator.
 
-    A line of these people stays unless Java refuses it. `own`: the node's file. `new`: that of the new release. `java`:
+    A line of the operator stays unless Java refuses it. `own`: the node's file. `new`: that of the new release. `java`:
     the feature release that will run the node. `old`: the file of the present release, or that release if Shardlift
     does not have the file. Files in jvm.options.d stay, and win, because Java reads them later.
     """
@@ -56,7 +56,7 @@ def translate_jvm_options(own: bytes, new: bytes, java: int, old: bytes | Releas
     notes = [_why_refused(line, java) for line in mine if line in refused]
     mine = [_as_percentage(line) if line in refused else line for line in mine]
     kept = {line.strip() for line in mine if line not in refused and (line.strip() not in known or _sets_heap(line))}
-    # If both files set an option, Java uses the last one. So the line of these people replaces the new one.
+    # If both files set an option, Java uses the last one. So the operator's line replaces the new one.
     unwanted = deleted | _names(kept, java)
     return Change.of(OPTIONS, text, _merge(mine, theirs, kept, lambda line: not _names([line], java) & unwanted), notes)
 

@@ -23,9 +23,10 @@ _HOST = re.compile(r"[A-Za-z][A-Za-z0-9.-]*")
 
 @dataclass(frozen=True, slots=True)
 class Arrival:
-    """Who a node is on its new host. `listens`: the new address and names by those that the file has.
+    """The addresses and the zone of a node on its new host.
 
-    `zone`: empty if the file's stays. `attribute`: the one that has the zone.
+    `listens` maps the address and the names in the file to the new ones. `zone`: empty if that of the file stays.
+    `attribute`: the node attribute that contains the zone.
     """
 
     name: str

@@ -1,6 +1,6 @@
-"""Fit the settings of a node to another release: rename or remove only those that this release refuses.
+"""Fits the settings of a node to another release: renames or removes only those that this release refuses.
 
-People write this file, also for nodes that Shardlift created. So all other lines stay. These functions are pure: the
+Operators edit this file, also on nodes that Shardlift created, so all other lines stay. These functions are pure: the
 rehearsal shows the changes, and the upgrade makes the same ones later.
 """
 
@@ -79,7 +79,7 @@ def has_role_list(release: Release) -> bool:
 
 
 def translate_settings(own: bytes, source: Release, target: Release) -> Change:
-    """Return the settings of a node that people have set up. Raises DriverError if only a person can decide."""
+    """Return the settings of a node that an operator has set up. Raises DriverError if they must decide."""
     file = SettingsFile(own, f"{source.engine}.yml")
     if source.engine is not target.engine:
         raise DriverError(

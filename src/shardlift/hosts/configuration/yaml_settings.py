@@ -1,4 +1,4 @@
-"""Change settings in the text of a YAML file, and leave all other text as people wrote it.
+"""Change settings in the text of a YAML file, and leave all other text as the operator wrote it.
 
 We read the file as the engines do, with SnakeYAML. So comments, order and anchors stay.
 """

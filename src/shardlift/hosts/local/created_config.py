@@ -1,4 +1,4 @@
-"""The configuration of a node that Shardlift has created. No package manager brings new defaults there, so we do."""
+"""Gives the new default configuration to a node that Shardlift has created, as a package manager would."""
 
 from __future__ import annotations
 
@@ -32,9 +32,9 @@ async def new_defaults(
     new: Mapping[str, bytes],
     java: int,
 ) -> tuple[dict[str, bytes | None], list[str], set[str]]:
-    """Return the files that change (None: it goes), notes for people, and the names of people's own files.
+    """Return the files that change (None: delete it), notes for the operator, and the names of the operator's files.
 
-    A link belongs to people, such as one to /etc/ssl. It stays, with all that is behind it.
+    A link, such as one to /etc/ssl, counts as the operator's. It stays, with all that is behind it.
     """
     files: dict[str, bytes | None] = {}
     notes, kept = list[str](), {*saved.files} - {MARKER}

@@ -1,4 +1,4 @@
-"""Give away and delete folders that an engine's user can write to, as root, and never leave them through a link.
+"""Changes the owner of, and deletes, folders that an engine's user can write to. Root follows no link in them.
 
 That user can put a link, a FIFO or, by a hard link, another user's file under any name there, at any moment. So we
 never open a path into such a folder. We open each name from the descriptor of its folder, and neither follow a link nor

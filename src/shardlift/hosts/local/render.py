@@ -1,4 +1,4 @@
-"""What a node that Shardlift creates starts with: the image's defaults, our yml, its environment and arguments."""
+"""Writes the first configuration of a local node: the image's defaults, our yml, its environment and arguments."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def release_of(image: UnpackedImage) -> Release:
 def rendered(image: UnpackedImage, paths: NodePaths, jvm: Jvm, heap_mib: int) -> Path:
     """Return the folder with the image's defaults for this node, without a yml.
 
-    It stays with the node, so that the next upgrade recognizes what people have changed.
+    It stays with the node, so that the next upgrade recognizes what the operator has changed.
     """
     folder = paths.rendered / path_part(image.id, "image")
     if not folder.is_dir():

@@ -63,7 +63,7 @@ class ThisMachine:
 
 
 class FolderAgent(NodeAgent):
-    """`shell/folder.sh`. The unit of a node is the path of its folder."""
+    """Calls the verbs of `shell/folder.sh`. The unit of a node is the path of its folder."""
 
     async def ask(self, *words: str, timeout_s: float = 60) -> Answer:
         """Run one of the verbs that only such nodes have."""

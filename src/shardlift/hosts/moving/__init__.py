@@ -1,1 +1,1 @@
-"""A node that moves to another host: what must fit there, and how its files travel."""
+"""Moves a node to another host: checks that it fits there, and copies its files."""

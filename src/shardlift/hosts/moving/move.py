@@ -1,4 +1,4 @@
-"""One node on its way to another host: its files there, what it would miss there, and how its files get there."""
+"""The move of one node to another host: its new configuration, what the host lacks, and the transfer of its files."""
 
 from __future__ import annotations
 
@@ -76,9 +76,10 @@ async def new_names(hosts: Units, old: str, new: str, witness: Node, called: Col
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """`model`: where the files come from, which is the node itself unless its host is dead.
+    """The move of one node.
 
-    `files`: as the model has them. `names`: the new address and names of the node's host, by the old ones.
+    `model`: where the files come from, which is the node itself unless its host is dead. `files`: as the model has
+    them. `names`: the new address and names of the node's host, by the old ones.
     """
 
     hosts: Units

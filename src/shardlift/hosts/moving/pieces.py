@@ -1,6 +1,6 @@
-"""The archives in which the files of a node travel to another host.
+"""Cleans the tar archives in which the files of a node go to another host.
 
-The engine's user makes some of them, and root unpacks them with their owners. So none arrives as it was made.
+The engine's user makes some of them, and root unpacks them with their owners. So Shardlift rewrites each archive.
 """
 
 from __future__ import annotations

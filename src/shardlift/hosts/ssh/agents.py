@@ -1,4 +1,4 @@
-"""The host agents that one SSH login reaches."""
+"""Opens the SSH connections of one login, and calls the host agent on each of its hosts."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from shardlift.model import SshLogin
 
 
 class HostAgents:
-    """The hosts of one login, and the agent of each."""
+    """The host agent of each host that one SSH login reaches."""
 
     def __init__(self, login: SshLogin, settings: Settings) -> None:
         self._log = CommandLog(settings.home)

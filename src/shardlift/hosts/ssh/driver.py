@@ -1,4 +1,4 @@
-"""The hosts of an adopted cluster, over SSH. `units` upgrades their nodes; here, hosts reboot and nodes move."""
+"""The driver for adopted clusters, over SSH. It adds reboots and moves to the upgrades of `units`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,9 @@ _WITHOUT_DATA = (InstanceType.MASTER, InstanceType.CLIENT)
 
 
 class RemoteHosts(Units, Machines):
-    """If a node moves, its old host keeps all that it has, so the node can go back there.
+    """The hosts of one adopted cluster.
+
+    If a node moves, its old host keeps all that it has, so the node can go back there.
 
     `access`: how Shardlift calls the cluster, and so what it asks of a node's certificate.
     """

@@ -62,7 +62,7 @@ async def run_script(
 ) -> Ended:
     """Run the script once for this key, and return its end. After a failure, the next call runs it again.
 
-    `name`: that of the node, for people. Raises DriverError if something has ended the script, such as a reboot.
+    `name`: that of the node, for messages. Raises DriverError if something has ended the script, such as a reboot.
     """
     variables = [f"{variable}={value}" for variable, value in environment.items()]
     words = [key, hashlib.sha256(script).hexdigest(), f"{timeout_s:.0f}", *variables]

@@ -24,7 +24,7 @@ _DEPTH_MAX = 16  # as in OpenSSH
 def for_asyncssh(file: str, folder: Path, depth: int = 0) -> str:
     """Return the file, or a copy in this folder that means the same and that asyncssh accepts.
 
-    The copy has the whole path of the file below the folder. So without the folder, an error names the file of people.
+    The copy has the whole path of the file below the folder. So without the folder, an error names the operator's file.
     Raises OSError or ValueError if OpenSSH could not read the file either.
     """
     content = Path(file).expanduser().read_bytes()

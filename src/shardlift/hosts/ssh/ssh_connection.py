@@ -1,6 +1,6 @@
 """SSH connections by the user's own configuration. Each refusal becomes one sentence with its remedy.
 
-asyncssh takes about half a second to import, so only `hosts.ssh` imports this module, and late.
+asyncssh takes about half a second to import, so only `commands.py` imports this module, and late.
 """
 
 from __future__ import annotations

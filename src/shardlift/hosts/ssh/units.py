@@ -142,7 +142,7 @@ class Units(AgentDriver, Revertible):
         return changes
 
     async def _with_defaults(self, node: Node, image: Image, name: str, own: bytes) -> Change:
-        """Return the file with the defaults of the image, and with all that people have changed."""
+        """Return the file with the defaults of the image, and with all changes of the operator."""
         source = self.release(node)
         old, new = await self._packaged(node, source.version, name), await self._packaged(node, image.version, name)
         fit = partial(with_defaults, name, own, new, old=source if old is None else old)
@@ -189,7 +189,7 @@ class Units(AgentDriver, Revertible):
                 await self._packaged(node, image.version, name)
 
     async def stage(self, node: Node, kind: str, package: str, version: str) -> None:
-        """Let the host download the package. If it cannot, send the one that people have given to Shardlift."""
+        """Let the host download the package. If it cannot, send the one that the operator has given to Shardlift."""
         try:
             await self.agent(node).stage(package, version)
         except HostUnreachableError:
@@ -312,7 +312,7 @@ class Units(AgentDriver, Revertible):
             return await self._restored_empty(node, image, key)
         keeps: tuple[str, ...] = _DEFAULTS
         if (self._kinds.get(node.name) or (await self.agent(node).installed(unit)).kind) != "archive":
-            # The package manager has replaced this file, unless people had edited it. The package may append lines.
+            # The package manager has replaced this file, unless an operator had edited it. It may append lines.
             saved = await self.agent(node).saved(key, unit, OPTIONS)
             present = await self.read(node, OPTIONS)
             keeps = (OPTIONS,) if saved and present and present.startswith(saved) else ()

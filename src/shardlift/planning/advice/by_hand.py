@@ -1,4 +1,4 @@
-"""What a person runs on a host to upgrade its node. Pure."""
+"""The shell commands with which an operator upgrades a node on its host. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The requests that remedies offer. Each can be sent as it stands, and one that destroys something says what.
+"""The REST requests that remedies offer. Each can be sent unchanged, and a destructive one says what it deletes.
 
 In a remedy, "or" separates the ways out. A way that destroys something comes last.
 """

@@ -13,7 +13,7 @@ from shardlift.planning.allocation.deciders import (
     deciders_for,
     suits,
 )
-from shardlift.planning.allocation.state import Copy, Index, Kin, Place, State
+from shardlift.planning.allocation.state import Constraints, Copy, Index, Place, State
 
 # With awareness, the search goes location by location. With more locations than this, it takes all nodes together.
 _LOCATIONS_MAX = 8
@@ -63,8 +63,8 @@ _Location = tuple[str | None, ...] | None
 _Ranks = tuple[int, int]
 
 
-class _Reach:
-    """The nodes, open or not, that indices of some kins may use, and their pools by range of releases."""
+class _Candidates:
+    """The nodes, open or not, that indices with certain constraints may use, and their pools by range of releases."""
 
     __slots__ = ("members", "open", "pools")
 
@@ -79,8 +79,8 @@ class Chooser:
 
     def __init__(self, state: State) -> None:
         self._state = state
-        self._reaches: dict[Kin, _Reach] = {}
-        self._shared: dict[frozenset[int] | Kin, _Reach] = {}
+        self._by_constraints: dict[Constraints, _Candidates] = {}
+        self._shared: dict[frozenset[int] | Constraints, _Candidates] = {}
         self._deciders: dict[Index, tuple[Decider, ...]] = {}
         locations = {place.location for place in state.places.values()}
         self._by_location = bool(state.attributes) and len(locations) <= _LOCATIONS_MAX
@@ -181,55 +181,55 @@ class Chooser:
         """Return the pools by location: of nodes up to the rank `high` to which node_version does not object."""
         index, primary = copy.group.index, copy.group.primary
         low = 0 if primary is None or primary.place is None else primary.place.rank
-        reach = self._reach(index.kin)
-        found = reach.pools.get((low, high))
+        candidates = self._candidates(index.constraints)
+        found = candidates.pools.get((low, high))
         if found is None:
             parts: dict[_Location, list[Place]] = {}
-            for place in reach.members:
+            for place in candidates.members:
                 if place.open and low <= place.rank <= high:
                     parts.setdefault(self._part(place), []).append(place)
-            found = reach.pools[low, high] = {part: _Pool(places) for part, places in parts.items()}
+            found = candidates.pools[low, high] = {part: _Pool(places) for part, places in parts.items()}
         return found
 
     def _part(self, place: Place) -> _Location:
         return place.location if self._by_location else None
 
-    def _reach(self, kin: Kin) -> _Reach:
-        found = self._reaches.get(kin)
+    def _candidates(self, constraints: Constraints) -> _Candidates:
+        found = self._by_constraints.get(constraints)
         if found is None:
             places = self._state.places.values()
-            members = {one: None for one in places if one.present and suits(self._state, kin, one)}
+            members = {one: None for one in places if one.present and suits(self._state, constraints, one)}
             # Indices with different filters nearly always have the same nodes.
-            shared = kin if kin.names_ids else frozenset(place.number for place in members)
-            found = self._reaches[kin] = self._shared.setdefault(shared, _Reach(members))
+            shared = constraints if constraints.names_ids else frozenset(place.number for place in members)
+            found = self._by_constraints[constraints] = self._shared.setdefault(shared, _Candidates(members))
         return found
 
     def close(self, place: Place) -> None:
         """Let the node take no more copies. It stays in the cluster."""
         place.open = False
-        for reach in self._shared.values():
-            reach.open = None
+        for candidates in self._shared.values():
+            candidates.open = None
 
     def reopened(self, place: Place, *, joined: bool) -> None:
         """Open the node again, with its new release, id and load. `joined`: it was not in the cluster before."""
         place.turn += 1
         if joined:
-            self._reaches.clear()
+            self._by_constraints.clear()
             self._shared.clear()
             return
-        for kin, reach in self._reaches.items():
-            if kin.names_ids:
-                reach.members.pop(place, None)
-                if suits(self._state, kin, place):
-                    reach.members[place] = None
-        for reach in self._shared.values():
-            reach.open = None
-            if place in reach.members:
-                self._enter(reach, place)
+        for constraints, candidates in self._by_constraints.items():
+            if constraints.names_ids:
+                candidates.members.pop(place, None)
+                if suits(self._state, constraints, place):
+                    candidates.members[place] = None
+        for candidates in self._shared.values():
+            candidates.open = None
+            if place in candidates.members:
+                self._enter(candidates, place)
 
-    def _enter(self, reach: _Reach, place: Place) -> None:
+    def _enter(self, candidates: _Candidates, place: Place) -> None:
         part = self._part(place)
-        for (low, high), pools in reach.pools.items():
+        for (low, high), pools in candidates.pools.items():
             if not low <= place.rank <= high:
                 continue
             if part in pools:
@@ -248,7 +248,7 @@ class Chooser:
     def _allowed(self, copy: Copy, place: Place, deciders: tuple[Decider, ...]) -> bool:
         # This runs for each move, and `all` with a generator would take longer than the deciders.
         state = self._state
-        if not place.open or place not in self._reach(copy.group.index.kin).members:
+        if not place.open or place not in self._candidates(copy.group.index.constraints).members:
             return False
         for anywhere in ANYWHERE:
             if anywhere(state, copy) is not None:
@@ -258,9 +258,9 @@ class Chooser:
                 return False
         return True
 
-    def open_for(self, kin: Kin) -> int:
-        """Return the number of open nodes that indices of this kin may use."""
-        reach = self._reach(kin)
-        if reach.open is None:
-            reach.open = sum(place.open for place in reach.members)
-        return reach.open
+    def open_for(self, constraints: Constraints) -> int:
+        """Return the number of open nodes that indices with these constraints may use."""
+        candidates = self._candidates(constraints)
+        if candidates.open is None:
+            candidates.open = sum(place.open for place in candidates.members)
+        return candidates.open

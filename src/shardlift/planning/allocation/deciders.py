@@ -10,51 +10,51 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from shardlift.model import Decision
-from shardlift.planning.allocation.state import Copy, Index, Kin, Place, State
+from shardlift.planning.allocation.state import Constraints, Copy, Index, Place, State
 
 Objection = str | None
 Decider = Callable[[State, Copy, Place], Objection]
 CopyDecider = Callable[[State, Copy], Objection]
-PlaceDecider = Callable[[State, Kin, Place], Objection]
+PlaceDecider = Callable[[State, Constraints, Place], Objection]
 
 _SNAPSHOT_ROLES = frozenset({"search", "warm"})
 
 
-# About a node and all indices of a kin. The answer stays the same as long as the node does.
+# About a node and all indices with the same constraints. The answer stays the same as long as the node does.
 
 
-def data_role(state: State, kin: Kin, place: Place) -> Objection:
+def data_role(state: State, constraints: Constraints, place: Place) -> Objection:
     """Only data nodes take copies. Indices that are mounted from a snapshot need special roles.
 
     OpenSearch mounts them on nodes with the role `search` (3.x: `warm`). Elasticsearch mounts partial ones on
     `data_frozen` nodes.
     """
     del state
-    if kin.mounted == "remote_snapshot":
+    if constraints.mounted == "remote_snapshot":
         fits, needed = not place.roles.isdisjoint(_SNAPSHOT_ROLES), "search or warm"
-    elif kin.mounted == "partial":
+    elif constraints.mounted == "partial":
         fits, needed = "data_frozen" in place.roles, "data_frozen"
     else:
         fits, needed = place.holds_data, "data"
     return None if fits else f"the node lacks the role {needed}"
 
 
-def filter(state: State, kin: Kin, place: Place) -> Objection:  # noqa: A001 - the engine's word
+def filter(state: State, constraints: Constraints, place: Place) -> Objection:  # noqa: A001 - the engine's word
     """`require`, `include` and `exclude` of the cluster, then of the index."""
     del state
-    for one in kin.filters:
+    for one in constraints.filters:
         objection = one.objection(place)
         if objection is not None:
             return objection
     return None
 
 
-def data_tier(state: State, kin: Kin, place: Place) -> Objection:
+def data_tier(state: State, constraints: Constraints, place: Place) -> Objection:
     """Elasticsearch's data tiers: the first preferred tier that any node has, or the required tiers.
 
     A node counts for its tier while it is evacuated. The role `data` means all tiers.
     """
-    for key, tiers in kin.tiers:
+    for key, tiers in constraints.tiers:
         if key == "include._tier_preference":
             roles = [one.roles for one in state.places.values() if one.present]
             there = next((tier for tier in tiers if any(_in_tier(tier, own) for own in roles)), None)
@@ -193,9 +193,9 @@ PAIR_DECIDERS: tuple[Decider, ...] = (same_shard, node_version, awareness, shard
 ROOM: tuple[Decider, ...] = (shards_limit, disk_threshold)
 
 
-def suits(state: State, kin: Kin, place: Place) -> bool:
-    """Whether indices of that kin may ever use the node."""
-    return all(decide(state, kin, place) is None for decide in PLACE_DECIDERS)
+def suits(state: State, constraints: Constraints, place: Place) -> bool:
+    """Whether indices with these constraints may ever use the node."""
+    return all(decide(state, constraints, place) is None for decide in PLACE_DECIDERS)
 
 
 def deciders_for(state: State, index: Index, *, located: bool) -> tuple[Decider, ...]:
@@ -215,8 +215,8 @@ def deciders_for(state: State, index: Index, *, located: bool) -> tuple[Decider,
 
 def objections(state: State, copy: Copy, place: Place) -> tuple[Decision, ...]:
     """Return all objections to moving the copy to that node."""
-    kin = copy.group.index.kin
-    said = [(one.__name__, why) for one in PLACE_DECIDERS if (why := one(state, kin, place)) is not None]
+    constraints = copy.group.index.constraints
+    said = [(one.__name__, why) for one in PLACE_DECIDERS if (why := one(state, constraints, place)) is not None]
     said += [(one.__name__, why) for one in ANYWHERE if (why := one(state, copy)) is not None]
     said += [(one.__name__, why) for one in PAIR_DECIDERS if (why := one(state, copy, place)) is not None]
     return tuple(Decision(name, "NO", why, place.name) for name, why in said)

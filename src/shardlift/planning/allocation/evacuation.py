@@ -1,4 +1,4 @@
-"""Shard copies while a node is evacuated, stops and returns, as the engines would move them."""
+"""Simulates how the engine moves shard copies while a node is evacuated, stops and rejoins."""
 
 from __future__ import annotations
 
@@ -24,7 +24,9 @@ _BY_LOAD = attrgetter("load", "number")
 
 @dataclass(slots=True)
 class Drained:
-    """`moved`: copies, each with its new node. `stuck`: copies that cannot move. `eased`: nodes that got room again.
+    """The result of one simulated evacuation.
+
+    `moved`: copies, each with its new node. `stuck`: copies that cannot move. `eased`: nodes that got room again.
 
     `dropped`: copies that the engine deletes, since the index expands over fewer nodes now.
     """
@@ -98,7 +100,7 @@ def _placed(state: State, chooser: Chooser, drained: Drained, copy: Copy) -> boo
 def _urgency(copy: Copy) -> tuple[bool, bool, int, str, int]:
     group = copy.group
     index = group.index
-    free = not (index.limit or index.kin.filters or index.kin.tiers or index.kin.mounted)
+    free = not (index.limit or index.constraints.filters or index.constraints.tiers or index.constraints.mounted)
     return free, group.primary is not copy, -copy.size_bytes, index.name, group.shard
 
 
@@ -108,7 +110,7 @@ def _expands_over_fewer(chooser: Chooser, copy: Copy) -> bool:
     if bounds is None:
         return False
     low, high = bounds
-    nodes = chooser.open_for(copy.group.index.kin)
+    nodes = chooser.open_for(copy.group.index.constraints)
     replicas = max(low, nodes - 1 if high is None else min(high, nodes - 1))
     return sum(one.place is not None for one in copy.group.copies) > replicas + 1
 

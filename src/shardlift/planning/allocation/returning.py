@@ -1,4 +1,4 @@
-"""Which shard copies find no place again after their node has stopped and returned.
+"""Which shard copies would stay unassigned after their node has stopped and rejoined.
 
 A started copy may stay on a node where the engine would not put it, as long as no other node takes it. A stop ends
 that. The engine promotes another copy, so the one on the node returns as a replica, and needs the consent of all
@@ -25,15 +25,15 @@ from shardlift.planning.allocation.deciders import (
     shards_limit,
     suits,
 )
-from shardlift.planning.allocation.state import Copy, Kin, Place, Release, State, build_state
+from shardlift.planning.allocation.state import Constraints, Copy, Place, Release, State, build_state
 
 # From here on, Elasticsearch is known to take the size of a replica from its primary (ExpectedShardSizeEstimator).
 _SIZE_OF_PRIMARY = Version(8, 19, 0)
 
 
 @dataclass(frozen=True, slots=True)
-class Comeback:
-    """How a node returns. `emptied`: its copies leave before. `wiped`: it gets an empty disk, and so a new id.
+class Rejoin:
+    """How a node rejoins. `emptied`: its copies leave before. `wiped`: it gets an empty disk, and so a new id.
 
     `zone` and `address`: empty if they stay, or if nobody knows the new ones.
     """
@@ -46,27 +46,27 @@ class Comeback:
 
 
 @dataclass(frozen=True, slots=True)
-class Homeless:
-    """A copy that no node takes. `objection`: that of its own node."""
+class Unassignable:
+    """A shard copy that no node accepts. `objection`: why its own node refuses it."""
 
     index: str
     shard: int
     objection: Decision
 
 
-def homeless(
+def unassignable(
     seen: Observation,
     settings: ClusterSettings,
     target: Release,
-    comebacks: Iterable[Comeback],
+    rejoins: Iterable[Rejoin],
     unasked: Collection[str] = (),
-) -> Iterator[Homeless]:
+) -> Iterator[Unassignable]:
     """Stop and return the nodes one after the other, and yield the copies that stay unassigned.
 
     `settings`: those in force after a stop. `target`: the release that nodes return with. `unasked`: names of deciders
     to leave out.
     """
-    present = [one for one in comebacks if one.name in seen.members]
+    present = [one for one in rejoins if one.name in seen.members]
     bare = build_state(replace(seen, settings=settings, shards=()), (), target)
     deciders: dict[str, Decider] = {"enable": _enable, "shards_limit": shards_limit}
     # While nodes change zones or versions, a replica may have to wait for a later node.
@@ -80,27 +80,27 @@ def homeless(
     if not _in_doubt(bare, seen, present, deciders):
         return
     walk = _Walk(build_state(replace(seen, settings=settings), (), target), deciders)
-    for comeback in present:
-        yield from walk.stop_and_return(comeback)
+    for rejoin in present:
+        yield from walk.stop_and_return(rejoin)
 
 
-def _in_doubt(bare: State, seen: Observation, comebacks: list[Comeback], asked: Collection[str]) -> bool:
+def _in_doubt(bare: State, seen: Observation, rejoins: list[Rejoin], asked: Collection[str]) -> bool:
     """Whether any copy might be refused by its own node. The walk takes seconds for a large cluster, and this does not.
 
     `bare`: the state without copies.
     """
     if seen.health.relocating or "node_version" in asked or ("awareness" in asked and _crowded(bare, seen)):
         return True
-    for comeback in comebacks:
-        place, copies = bare.places[comeback.name], seen.copies_on(comeback.name)
-        _change(bare, place, comeback)
+    for rejoin in rejoins:
+        place, copies = bare.places[rejoin.name], seen.copies_on(rejoin.name)
+        _change(bare, place, rejoin)
         counts = Counter(copy.index for copy in copies)
         if 0 < bare.node_limit < len(copies) or not counts.keys() <= bare.indices.keys():
             return True
         indices = [bare.indices[name] for name in counts]
         if any(0 < one.limit < counts[one.name] or (one.enable != "all" and "enable" in asked) for one in indices):
             return True
-        if any(_unsuited(bare, kin, place) for kin in {one.kin for one in indices}):
+        if any(_unsuited(bare, constraints, place) for constraints in {one.constraints for one in indices}):
             return True
         free = None if place.total_bytes is None else free_at_high(bare.settings, place.total_bytes)
         largest = max((copy.size_bytes or 0 for copy in copies), default=0)
@@ -121,12 +121,12 @@ def _crowded(bare: State, seen: Observation) -> bool:
     return False
 
 
-def _change(state: State, place: Place, comeback: Comeback) -> None:
-    if comeback.zone:
-        state.relocate(place, comeback.zone)
-    if comeback.address:
-        place.address = f"{comeback.address}:{place.address.rpartition(':')[2]}"
-    if comeback.wiped:
+def _change(state: State, place: Place, rejoin: Rejoin) -> None:
+    if rejoin.zone:
+        state.relocate(place, rejoin.zone)
+    if rejoin.address:
+        place.address = f"{rejoin.address}:{place.address.rpartition(':')[2]}"
+    if rejoin.wiped:
         place.id = ""
 
 
@@ -137,26 +137,29 @@ def _enable(state: State, copy: Copy, _place: Place) -> str | None:
 class _Walk:
     def __init__(self, state: State, deciders: Mapping[str, Decider]) -> None:
         self._state, self._deciders = state, deciders
-        self._suited: dict[Kin, list[Place]] = {}
+        self._suited: dict[Constraints, list[Place]] = {}
 
-    def stop_and_return(self, comeback: Comeback) -> Iterator[Homeless]:
-        state, place = self._state, self._state.places[comeback.name]
+    def stop_and_return(self, rejoin: Rejoin) -> Iterator[Unassignable]:
+        state, place = self._state, self._state.places[rejoin.name]
         # Files on the disk count as used, and the engine adds the size of the returning copy all the same.
         # The rule disk_watermarks reports a node above the low watermark.
         above = place.most_bytes is not None and place.used_bytes > place.most_bytes
-        used_bytes = None if comeback.emptied or comeback.wiped or above else place.used_bytes
+        used_bytes = None if rejoin.emptied or rejoin.wiped or above else place.used_bytes
         last, replicas = self._stop(place)
-        _change(state, place, comeback)
-        if comeback.zone or comeback.address or comeback.wiped:
+        _change(state, place, rejoin)
+        if rejoin.zone or rejoin.address or rejoin.wiped:
             self._suited.clear()
-        unsuited = {kin: _unsuited(state, kin, place) for kin in {copy.group.index.kin for copy in replicas}}
+        unsuited = {
+            constraints: _unsuited(state, constraints, place)
+            for constraints in {copy.group.index.constraints for copy in replicas}
+        }
         for copy in replicas:
-            objection = unsuited[copy.group.index.kin] or self._objection(copy, place, used_bytes)
+            objection = unsuited[copy.group.index.constraints] or self._objection(copy, place, used_bytes)
             target = place if objection is None else self._elsewhere(copy, place)
             if target is not None:
                 _start(state, copy, target)
             elif objection is not None:
-                yield Homeless(copy.group.index.name, copy.group.shard, replace(objection, node=place.name))
+                yield Unassignable(copy.group.index.name, copy.group.shard, replace(objection, node=place.name))
         for copy in last:
             _start(state, copy, place)
 
@@ -175,10 +178,12 @@ class _Walk:
         return last, replicas
 
     def _elsewhere(self, copy: Copy, own: Place) -> Place | None:
-        state, kin = self._state, copy.group.index.kin
-        if kin not in self._suited:
-            self._suited[kin] = [one for one in state.places.values() if one.open and suits(state, kin, one)]
-        free = (one for one in self._suited[kin] if one is not own and same_shard(state, copy, one) is None)
+        state, constraints = self._state, copy.group.index.constraints
+        if constraints not in self._suited:
+            self._suited[constraints] = [
+                one for one in state.places.values() if one.open and suits(state, constraints, one)
+            ]
+        free = (one for one in self._suited[constraints] if one is not own and same_shard(state, copy, one) is None)
         return next((one for one in free if self._objection(copy, one, one.used_bytes) is None), None)
 
     def _objection(self, copy: Copy, place: Place, used_bytes: int | None) -> Decision | None:
@@ -189,8 +194,8 @@ class _Walk:
         return None if why is None else Decision("disk_threshold", "NO", why)
 
 
-def _unsuited(state: State, kin: Kin, place: Place) -> Decision | None:
-    said = ((decide.__name__, decide(state, kin, place)) for decide in (filter, data_tier))
+def _unsuited(state: State, constraints: Constraints, place: Place) -> Decision | None:
+    said = ((decide.__name__, decide(state, constraints, place)) for decide in (filter, data_tier))
     return next((Decision(name, "NO", why) for name, why in said if why is not None), None)
 
 
@@ -207,7 +212,7 @@ def _start(state: State, copy: Copy, place: Place) -> None:
 
 def _watermarks(state: State, copy: Copy, place: Place, used_bytes: int) -> str | None:
     """The engine's own limits: the low watermark without the copy, and the high one with it."""
-    if place.most_bytes is None or place.total_bytes is None or copy.group.index.kin.mounted:
+    if place.most_bytes is None or place.total_bytes is None or copy.group.index.constraints.mounted:
         return None
     if used_bytes > place.most_bytes:
         return "the disk is above the low watermark"

@@ -1,4 +1,4 @@
-"""The nodes and shard copies of the dry run. Mutable, but without I/O or chance."""
+"""The model of a cluster on which the dry run moves shard copies. Mutable, but deterministic and without I/O."""
 
 from __future__ import annotations
 
@@ -62,10 +62,10 @@ class Place:
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Kin:
-    """The settings that decide on which nodes an index may be: filters, tiers, and where snapshots are read.
+class Constraints:
+    """The settings that decide on which nodes an index may be: filters, tiers, and how a snapshot is mounted.
 
-    Indices with equal settings share one object, so that kins compare by identity.
+    Indices with equal settings share one object, so these objects compare by identity.
     """
 
     filters: tuple[Filter, ...]
@@ -79,13 +79,15 @@ class Kin:
 
 @dataclass(slots=True, eq=False)
 class Index:
-    """`limit`: most copies on one node, 0 for no limit. `enable`: which copies may be allocated.
+    """An index in the model.
+
+    `limit`: most copies on one node, 0 for no limit. `enable`: which copies may be allocated.
 
     `expands`: the bounds of `auto_expand_replicas`, if it is set. An upper bound of None means a copy on every node.
     """
 
     seen: IndexSeen
-    kin: Kin
+    constraints: Constraints
     wanted: int
     limit: int
     enable: str
@@ -101,7 +103,7 @@ class Index:
 
 @dataclass(slots=True, eq=False)
 class Group:
-    """All copies of one shard."""
+    """A replication group: all copies of one shard."""
 
     index: Index
     shard: int
@@ -299,20 +301,20 @@ def _add_indices(state: State, seen: Observation) -> None:
     effective = {key: settings.effective(key) or "" for key in keys if key.startswith("cluster.routing.allocation.")}
     filters = filters_of(effective, "cluster")
     enable = effective.get("cluster.routing.allocation.enable") or "all"
-    kins: dict[_Sort, Kin] = {}
+    known: dict[_Sort, Constraints] = {}
     for index in seen.indices:
-        state.indices[index.name] = _index(index, _kin(index, filters, kins, tiers=state.tiers), enable)
+        state.indices[index.name] = _index(index, _constraints(index, filters, known, tiers=state.tiers), enable)
     for copy in seen.shards:
         if copy.index not in state.indices:
             bare = IndexSeen(copy.index, None, None, 1, len(seen.groups[copy.group]) - 1, closed=False, settings={})
-            state.indices[copy.index] = _index(bare, _kin(bare, filters, kins, tiers=state.tiers), enable)
+            state.indices[copy.index] = _index(bare, _constraints(bare, filters, known, tiers=state.tiers), enable)
 
 
-def _index(seen: IndexSeen, kin: Kin, enable: str) -> Index:
+def _index(seen: IndexSeen, constraints: Constraints, enable: str) -> Index:
     allocation = "index.routing.allocation."
     return Index(
         seen=seen,
-        kin=kin,
+        constraints=constraints,
         wanted=seen.replicas + 1,
         limit=whole(seen.settings.get(f"{allocation}total_shards_per_node")),
         enable=(seen.settings.get(f"{allocation}enable") or enable).lower(),
@@ -325,7 +327,9 @@ def _index(seen: IndexSeen, kin: Kin, enable: str) -> Index:
 _Sort = tuple[tuple[Filter, ...], tuple[tuple[str, tuple[str, ...]], ...], str]
 
 
-def _kin(index: IndexSeen, cluster: tuple[Filter, ...], kins: dict[_Sort, Kin], *, tiers: bool) -> Kin:
+def _constraints(
+    index: IndexSeen, cluster: tuple[Filter, ...], known: dict[_Sort, Constraints], *, tiers: bool
+) -> Constraints:
     prefix = "index.routing.allocation."
     wanted = tuple(
         (f"{kind}.{key}", words(value))
@@ -337,7 +341,7 @@ def _kin(index: IndexSeen, cluster: tuple[Filter, ...], kins: dict[_Sort, Kin], 
         mounted = "partial" if index.settings.get("index.store.snapshot.partial") == "true" else ""
     own = filters_of(index.settings, "index") if index.settings else ()
     sort = (cluster + own, wanted, mounted)
-    return kins.setdefault(sort, Kin(*sort))
+    return known.setdefault(sort, Constraints(*sort))
 
 
 def _expands(index: IndexSeen) -> tuple[int, int | None] | None:

@@ -99,7 +99,7 @@ class _Left:
 
 @dataclass(frozen=True, slots=True)
 class _Paces:
-    """Seconds of an evacuation for each byte of work, and for each copy. None: not measured yet."""
+    """The measured seconds of an evacuation for each byte, and for each shard copy. None: not measured yet."""
 
     work_s: float | None
     copy_s: float | None

@@ -1,4 +1,4 @@
-"""How long a task may take before it has measured anything itself. Pure."""
+"""The first estimate of the duration of a task, before it has measured any node. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whether it pays to wait for retention leases, or costs less to let the engine copy the files again. Pure."""
+"""Whether to wait for the renewal of retention leases, or to let the engine copy the files again. Pure."""
 
 from __future__ import annotations
 

@@ -33,7 +33,10 @@ _OWN_LIMIT = frozenset({"data_cold", "data_frozen"})
 
 
 class Load(StrEnum):
-    """`ALARM`: the load of a node is unknown, or above a gate of the task."""
+    """How busy the nodes are.
+
+    `ALARM`: the load of a node is unknown, or above a gate of the task.
+    """
 
     CALM = "calm"
     FAIR = "fair"

@@ -1,4 +1,4 @@
-"""What today's cluster says about a later hop of its upgrade path. Pure."""
+"""The findings that today's cluster already has for a later hop of its upgrade path. Pure."""
 
 from __future__ import annotations
 

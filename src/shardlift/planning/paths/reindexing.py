@@ -1,4 +1,4 @@
-"""Which indices Shardlift builds again so that a newer version can open them, and how the new ones look. Pure.
+"""Which indices Shardlift rebuilds so that a newer version can open them, and the new index of each. Pure.
 
 Everything that a later process must know is in the cluster: the name of the new index follows from the old one, and its
 mapping says which index it replaces (`_meta.shardlift`).

@@ -31,7 +31,7 @@ from shardlift.planning.plan.spare_nodes import spare_nodes
 from shardlift.planning.rules.availability import single_copies
 from shardlift.planning.rules.lists import ALONE
 from shardlift.planning.rules.placement import unfitting
-from shardlift.planning.rules.returning import copies_can_return, homeless_copies
+from shardlift.planning.rules.returning import copies_can_return, unassignable_copies
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.rules.zones import held_settings
 
@@ -54,7 +54,7 @@ def plan_and_forecast(rule_input: RuleInput) -> tuple[Plan | None, Forecast | No
     dry_run = forecast(rule_input, draft)
     refused = {index.name for index in unfitting(rule_input)}
     if any(finding.rule == copies_can_return.__name__ for finding in findings):
-        refused |= {copy.index for copy in homeless_copies(rule_input)}
+        refused |= {copy.index for copy in unassignable_copies(rule_input)}
     canary = next((node.name for node in draft.nodes if node.canary), None)
     findings += stuck_findings(rule_input, dry_run, refused, canary)
     if any(finding.severity is Severity.BLOCK for finding in findings):

@@ -17,7 +17,9 @@ Group = tuple[str, int]
 
 @dataclass(frozen=True, slots=True)
 class Departures:
-    """`moves`: in the order in which they should begin. `sizes_bytes`: the size of each.
+    """The relocations that evacuate a node.
+
+    `moves`: in the order in which they should begin. `sizes_bytes`: the size of each.
 
     `stuck`: findings about copies that cannot move, one for each index and decider.
     """

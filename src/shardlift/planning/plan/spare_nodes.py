@@ -1,4 +1,4 @@
-"""Which spare node replaces which nodes, and how each spare node leaves. Pure."""
+"""For the strategy `surge`: which nodes share a spare node, and how Shardlift removes it in the end. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The lists of rules, and the questions they answer."""
+"""Lists the rules, and runs them: for a whole plan, for an order of batches, and before one node stops."""
 
 from __future__ import annotations
 

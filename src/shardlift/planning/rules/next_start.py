@@ -1,4 +1,4 @@
-"""Rules about what a node meets on its host when it starts again."""
+"""Rules about what would keep a node from starting again on its host."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ from itertools import islice
 from shardlift.model import ALLOCATION_ENABLE, AWARE_OF, ClusterSettings, EngineKind, Finding, Severity
 from shardlift.planning.advice.remedies import remedy
 from shardlift.planning.allocation.limits import words
-from shardlift.planning.allocation.returning import Comeback, Homeless, homeless
+from shardlift.planning.allocation.returning import Rejoin, Unassignable, unassignable
 from shardlift.planning.rules.leftovers import foreign_excludes
 from shardlift.planning.rules.placement import zones_present
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
@@ -30,8 +30,8 @@ def copies_can_return(rule_input: RuleInput) -> Iterator[Finding]:
     watermarks and versions. It only warns if patch releases differ, which newer engines accept. A running task waits up
     to `SHARDLIFT_SAFETY_TIMEOUT_S`.
     """
-    found = homeless_copies(rule_input)
-    by_cause: dict[tuple[str, str], list[Homeless]] = {}
+    found = unassignable_copies(rule_input)
+    by_cause: dict[tuple[str, str], list[Unassignable]] = {}
     remedies: dict[tuple[str, str], str] = {}
     for one in found:
         decider = one.objection.decider
@@ -50,7 +50,7 @@ def copies_can_return(rule_input: RuleInput) -> Iterator[Finding]:
         )
 
 
-def homeless_copies(rule_input: RuleInput) -> list[Homeless]:
+def unassignable_copies(rule_input: RuleInput) -> list[Unassignable]:
     """Return the first copies that would stay unassigned. Before a task, other rules report some of the causes."""
     target = rule_input.image.engine is EngineKind.OPENSEARCH, rule_input.image.version
     unasked = []
@@ -58,7 +58,7 @@ def homeless_copies(rule_input: RuleInput) -> list[Homeless]:
         unasked.append("enable")  # see `allocation_enabled`
         if any(finding.severity is Severity.BLOCK for finding in zones_present(rule_input)):
             unasked.append("awareness")
-    found = homeless(rule_input.seen, _afterwards(rule_input), target, _comebacks(rule_input), unasked)
+    found = unassignable(rule_input.seen, _afterwards(rule_input), target, _rejoins(rule_input), unasked)
     return list(islice(found, _COPIES_MAX))
 
 
@@ -74,14 +74,14 @@ def way_to_return(rule_input: RuleInput, index: str, decider: str, node: str) ->
     }.get(decider)
 
 
-def _comebacks(rule_input: RuleInput) -> Iterator[Comeback]:
+def _rejoins(rule_input: RuleInput) -> Iterator[Rejoin]:
     if (plan := rule_input.node_plan) is not None:
         address = plan.host.address if plan.host else ""
-        yield Comeback(plan.name, plan.drained, plan.fresh_data, plan.to_zone or "", address)
+        yield Rejoin(plan.name, plan.drained, plan.fresh_data, plan.to_zone or "", address)
         return
     for node in rule_input.to_stop:
         host, zone = rule_input.new_hosts.get(node.name), rule_input.to_zones.get(node.name, "")
-        yield Comeback(node.name, rule_input.strategy.empties, rule_input.wipes, zone, host.address if host else "")
+        yield Rejoin(node.name, rule_input.strategy.empties, rule_input.wipes, zone, host.address if host else "")
 
 
 def _afterwards(rule_input: RuleInput) -> ClusterSettings:

@@ -1,4 +1,4 @@
-"""Which unassigned copies have a harmless reason."""
+"""Which unassigned shard copies are harmless, such as replicas that wait for another upgraded node."""
 
 from __future__ import annotations
 
@@ -41,7 +41,8 @@ def _waits_for_upgrade(state: State, group: Group) -> bool:
     free = [place for place in state.places.values() if place.holds_data and same_shard(state, replica, place) is None]
     new_enough = [place for place in free if node_version(state, replica, place) is None]
     return len(new_enough) < len(free) and not any(
-        suits(state, group.index.kin, place) and awareness(state, replica, place) is None for place in new_enough
+        suits(state, group.index.constraints, place) and awareness(state, replica, place) is None
+        for place in new_enough
     )
 
 
@@ -54,7 +55,7 @@ def _surplus(state: State, group: Group) -> bool:
     if replica is None or group.index.expands is None:
         return False
     free = [place for place in state.places.values() if same_shard(state, replica, place) is None]
-    suited = [place for place in free if suits(state, group.index.kin, place)]
+    suited = [place for place in free if suits(state, group.index.constraints, place)]
     return bool(suited) and all(awareness(state, replica, place) is not None for place in suited)
 
 
