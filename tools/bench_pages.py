@@ -51,7 +51,7 @@ def signed_in(home: Path) -> str:
     return httpx.get(link).headers["set-cookie"].partition(";")[0]
 
 
-async def look(url: str, cookie: str, received: list[int], number: int) -> None:
+async def open_page(url: str, cookie: str, received: list[int], number: int) -> None:
     """Follow a page like a browser, and count all bytes of the stream."""
     parts = urlsplit(url)
     reader, writer = await asyncio.open_connection(parts.hostname, parts.port)
@@ -65,7 +65,7 @@ async def look(url: str, cookie: str, received: list[int], number: int) -> None:
 async def measure(url: str, cookies: list[str], seconds: float, process: psutil.Process) -> tuple[float, float]:
     """Return the share of a core that the server needs, and the bytes per page and minute."""
     received = [0] * len(cookies)
-    looking = [asyncio.create_task(look(url, cookie, received, number)) for number, cookie in enumerate(cookies)]
+    looking = [asyncio.create_task(open_page(url, cookie, received, number)) for number, cookie in enumerate(cookies)]
     await asyncio.sleep(10 if cookies else 1)  # all of them have the first event
     if not all(count > _FIRST_BYTES for count in received):
         raise RuntimeError(f"some pages got no event: {sorted(received)[::20]}")

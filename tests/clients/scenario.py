@@ -186,9 +186,9 @@ class Scenario:
                 assert self._cluster(client)["actions"] in ([], [kind])
                 if mode and "action_mode" in client.lacks:
                     continue
-                first = self._look()
+                first = self._members()
                 task = self.ask(client, "UpgradeDetail", **mode)["detailList"][0]
-                done = _check_task(task, kind, before, first, self._look())
+                done = _check_task(task, kind, before, first, self._members())
                 assert set(done) >= set(completed), "completedNodes only grows"
                 completed = done
                 self.compared[client.name] += 1
@@ -212,9 +212,9 @@ class Scenario:
                 assert failed in reason if failed else not reason
 
     def _cluster(self, client: Any) -> dict[str, Any]:
-        self._look()
+        self._members()
         shown = self.ask(client, "ShowClusterDetail")
-        self._look()
+        self._members()
         lately = [members for _, members in self._seen]
         assert (shown["httpsEnable"], shown["authorityEnable"]) == (self.site.secured, self.site.secured)
         assert shown["status"] == "200" or None in lately, shown
@@ -227,7 +227,7 @@ class Scenario:
         self.compared[client.name] += 1
         return shown
 
-    def _look(self) -> Mapping[str, Member] | None:
+    def _members(self) -> Mapping[str, Member] | None:
         """Ask the cluster itself. `_seen` keeps the looks of the last moments, and the one before."""
         self._seen.append((time.monotonic(), self.site.members()))
         while len(self._seen) > 2 and self._seen[2][0] < self._seen[-1][0] - self.site.lag_s:

@@ -98,8 +98,8 @@ async def test_a_retry_excludes_the_canary_before_it_starts(lab: Lab) -> None:
     canary.starts = True
     await lab.service.retry(task.id)
     excluded: list[str | None] = []
-    look = once(Event("begun", canary.name, 10), lambda: excluded.append(lab.world.persistent.get(EXCLUDE_NAME)))
-    async with lab.driven(look):
+    observer = once(Event("begun", canary.name, 10), lambda: excluded.append(lab.world.persistent.get(EXCLUDE_NAME)))
+    async with lab.driven(observer):
         await lab.until_blocked(task, "approval")
         assert excluded == [canary.name]
         assert copies_on(lab, canary.name) == 0

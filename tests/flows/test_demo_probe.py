@@ -11,8 +11,8 @@ from shardlift.demo.client import Call, ClusterClient
 from shardlift.demo.probe import Probe, Rates, Tally
 from shardlift.demo.verify import Verified, verify_probe
 from shardlift.errors import EngineError
+from tests.support.clusters.fake_cluster import FakeCluster, Faults
 from tests.support.clusters.rest_cluster import Member, RestCluster, serving
-from tests.unit.fake_cluster import FakeCluster, Faults
 
 RATES = Rates(writes=300, searches=100)
 # How long the client repeats a call. Calls that must succeed get more time, because the machine may be busy.

@@ -36,13 +36,13 @@ async def test_copies_move_once_to_the_node_that_was_upgraded_last(fast_home: Pa
         whole, task = all_bytes(lab), await lab.submit()
         targets: dict[str, set[str]] = {}
 
-        def look(when: str, what: str, _where: str) -> None:
+        def observer(when: str, what: str, _where: str) -> None:
             for move in lab.world.moves if (when, what) == ("after", "move") else ():
                 assert move.copy.node is not None
                 targets.setdefault(move.copy.node, set()).add(move.target)
                 assert lab.world.setting(REBALANCE) == "none"
 
-        lab.fault = look
+        lab.fault = observer
         done = await lab.finish(task)
         assert len(targets[task.total[0]]) > 1, "copies of the first node spread over the others"
         for before, node in pairwise(task.total):
@@ -70,7 +70,7 @@ async def test_the_largest_copies_move_first_and_within_the_limits(lab: Lab) -> 
     task = await lab.submit()
     most, largest = 0, 0
 
-    def look(when: str, what: str, _where: str) -> None:
+    def observer(when: str, what: str, _where: str) -> None:
         nonlocal most, largest
         if (when, what) != ("after", "move"):
             return
@@ -79,7 +79,7 @@ async def test_the_largest_copies_move_first_and_within_the_limits(lab: Lab) -> 
         most = max(most, len(lab.world.moves))
         largest = max(largest, sum(move.total_bytes for move in lab.world.moves))
 
-    lab.fault = look
+    lab.fault = observer
     await lab.crash_at("journaled", task.total[0], 0)
     # The limit is 8 GiB. The last move may exceed it.
     assert 2 <= most <= 8
@@ -98,11 +98,11 @@ async def test_primaries_wait_for_a_running_snapshot(lab: Lab) -> None:
     lab.world.snapshotting = {*held}
     lab.world.at(120, lambda: lab.world.snapshotting.clear() or "the snapshot has ended")
 
-    def look(when: str, what: str, _where: str) -> None:
+    def observer(when: str, what: str, _where: str) -> None:
         if (when, what) == ("after", "move") and lab.world.snapshotting:
             assert not held & {move.copy.group for move in lab.world.moves if move.copy.primary}
 
-    lab.fault = look
+    lab.fault = observer
     await lab.crash_at("journaled", first, 0)
     assert not lab.world.snapshotting
     assert lab.world.copies_on(first) == []

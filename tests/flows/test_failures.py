@@ -178,14 +178,14 @@ async def test_shardlift_keeps_the_settings_of_others(lab: Lab) -> None:
     excluded: list[str] = []
     rebalance: set[str] = set()
 
-    def look(event: Event) -> None:
+    def observer(event: Event) -> None:
         excluded.append(lab.world.persistent.get(EXCLUDE_ID, ""))
         if event == Event("journaled", task.total[0], 12):
             lab.world.transient[REBALANCE] = "primaries"
         if event.order == 5:
             rebalance.add(lab.world.transient[REBALANCE])
 
-    assert (await lab.drive(look)).status is TaskStatus.SUCCESS
+    assert (await lab.drive(observer)).status is TaskStatus.SUCCESS
     assert rebalance == {"none"}, "Shardlift sets it again for each node"
     assert lab.world.transient == {REBALANCE: "primaries"}
     assert lab.world.persistent == {EXCLUDE_ID: "gone-node", rate: "80mb"}

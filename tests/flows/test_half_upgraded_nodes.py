@@ -58,13 +58,13 @@ def watched(lab: Lab, node: str) -> list[tuple[bool, bool]]:
     """Record each stop of the node: whether it was the master, and whether it had last copies."""
     stops: list[tuple[bool, bool]] = []
 
-    def look(when: str, what: str, where: str) -> None:
+    def observer(when: str, what: str, where: str) -> None:
         if (when, what, where) == ("before", "host.stop", node):
             others = {copy.group for copy in lab.world.copies if copy.serving and copy.node != node}
             alone = any(copy.serving and copy.group not in others for copy in lab.world.copies_on(node))
             stops.append((lab.world.elected == node, alone))
 
-    lab.fault = look
+    lab.fault = observer
     return stops
 
 
@@ -85,13 +85,13 @@ async def upgraded(lab: Lab, task: Task, node: str, observer: Observer = lambda 
         await lab.drive(observer)
         return await assert_done(lab, task)
 
-    def look(event: Event) -> None:
+    def record(event: Event) -> None:
         observer(event)
         if event == Event("journaled", node, 12):
             raise Crash
 
     with pytest.raises(Crash):
-        await lab.drive(look)
+        await lab.drive(record)
     assert (lab.world.lost(), lab.world.nodes[node].up) == ({}, True)
     assert str(lab.world.nodes[node].version) == "3.4.0"
     return await lab.task(task)
@@ -211,12 +211,12 @@ async def test_the_stopped_node_of_a_batch_comes_first(lab: Lab) -> None:
     stops = watched(lab, first)
     order: list[str] = []
 
-    def look(event: Event) -> None:
+    def observer(event: Event) -> None:
         if event.what == "acted" and event.order in (6, 11) and event.node in (first, second):
             order.append(f"{event.node == first} {event.order}")
 
     await lab.service.retry(task.id)
-    await upgraded(lab, task, first, look)
+    await upgraded(lab, task, first, observer)
     assert order == ["False 11", "True 6", "True 11"]
     assert stops == [(False, False)]
 
@@ -239,12 +239,12 @@ async def test_shardlift_checks_all_running_nodes_of_a_batch_again(lab: Lab) -> 
     await started_by_hand(lab, first, alone=False)
     checked: list[str] = []
 
-    def look(event: Event) -> None:
+    def observer(event: Event) -> None:
         if event.what == "acted" and event.order == 1:
             checked.append(event.node)
 
     await lab.service.retry(task.id)
-    await upgraded(lab, task, first, look)
+    await upgraded(lab, task, first, observer)
     assert checked[:2] == [first, second]
 
 

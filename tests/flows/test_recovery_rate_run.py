@@ -43,14 +43,14 @@ def puts_of(lab: Lab, before: Callable[[str], None] = lambda _value: None) -> li
     """Record each value that Shardlift gives the limit. `before` runs first, and may raise."""
     seen: list[str] = []
 
-    def look(when: str, what: str, where: str) -> None:
+    def observer(when: str, what: str, where: str) -> None:
         if what == "put_setting" and RECOVERY_LIMIT in where:
             if when == "before":
                 before(where.split("=")[1])
             else:
                 seen.append(where.split("=")[1])
 
-    lab.fault = look
+    lab.fault = observer
     return seen
 
 
@@ -58,14 +58,14 @@ def puts_of(lab: Lab, before: Callable[[str], None] = lambda _value: None) -> li
 async def meanwhile(lab: Lab, work: Callable[[], Awaitable[None]], *, every_s: float = 0) -> AsyncIterator[None]:
     """Run `work` at the same time, once or again and again."""
 
-    async def go_on() -> None:
+    async def repeat() -> None:
         while True:
             await work()
             if not every_s:
                 return
             await lab.clock.sleep(every_s)
 
-    running = asyncio.create_task(go_on())
+    running = asyncio.create_task(repeat())
     try:
         yield
     finally:
@@ -137,7 +137,7 @@ async def test_shardlift_restores_the_limit_after_each_evacuation_and_reports_it
     first, second, _ = task.total
     progress: list[Mapping[str, object]] = []
 
-    async def look() -> None:
+    async def observer() -> None:
         now = await lab.task(task)
         progress.extend(row.progress for row in now.steps if row.status is StepStatus.RUNNING and row.order == 0)
 
@@ -149,7 +149,7 @@ async def test_shardlift_restores_the_limit_after_each_evacuation_and_reports_it
         if event == Event("journaled", second, 0):
             raise Crash
 
-    async with meanwhile(lab, look, every_s=5):
+    async with meanwhile(lab, observer, every_s=5):
         with pytest.raises(Crash):
             await lab.drive(rest)
     assert between == {""}, "only evacuations raise the limit"
@@ -309,6 +309,6 @@ async def test_reading_the_load_takes_a_small_share_of_the_time(lab: Lab) -> Non
         now = await lab.crash_at("journaled", task.total[0], 0)
     ended = now.steps_of(task.total[0])[0].end
     assert ended is not None
-    of_first = [look for look in looks if look[1] <= ended]
+    of_first = [one for one in looks if one[1] <= ended]
     assert len(of_first) >= 2
     assert all((later - end).total_seconds() >= 9 * 4 for (_, end), (later, _) in pairwise(of_first))

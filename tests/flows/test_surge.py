@@ -89,10 +89,10 @@ async def test_two_data_nodes_are_enough(lab: Lab) -> None:
     task = await lab.submit(Strategy.SURGE)
     voted: set[int] = set()
 
-    def look(_event: Event) -> None:
+    def observer(_event: Event) -> None:
         voted.add(len(lab.world.voters))
 
-    await lab.drive(look)
+    await lab.drive(observer)
     await assert_as_before(lab, task)
     assert lab.world.failed_writes == 0
     assert max(voted) == 3, "the spare node votes, because neither of two voters could stop"

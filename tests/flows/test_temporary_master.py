@@ -39,7 +39,7 @@ def eligible(lab: Lab) -> list[str]:
 def votes_at_stops(lab: Lab) -> Callable[[str, str, str], None]:
     """Return a check for each stop of a master: three others can vote, and all voters run."""
 
-    def look(when: str, what: str, where: str) -> None:
+    def observer(when: str, what: str, where: str) -> None:
         if (when, what) != ("before", "host.stop") or not lab.world.nodes[where].eligible:
             return
         others = [name for name in eligible(lab) if name != where]
@@ -52,7 +52,7 @@ def votes_at_stops(lab: Lab) -> Callable[[str, str, str], None]:
         else:
             assert SPARE_NAME in others
 
-    return look
+    return observer
 
 
 async def assert_gone(lab: Lab, task: Task) -> Task:
@@ -74,12 +74,12 @@ async def test_it_joins_before_the_first_move_and_leaves_after_the_last(lab: Lab
     fewest: Counter[int] = Counter()
     zones: set[str] = set()
 
-    def look(_event: Event) -> None:
+    def observer(_event: Event) -> None:
         fewest[len(eligible(lab))] += 1
         zones.update(lab.world.nodes[name].zone for name in lab.spares)
 
     lab.fault = votes_at_stops(lab)
-    await lab.drive(look)
+    await lab.drive(observer)
     await assert_gone(lab, task)
     assert min(fewest) == 3
     assert max(fewest) == 4
@@ -233,11 +233,11 @@ async def test_shardlift_replaces_one_of_an_earlier_move_in_another_zone(lab: La
     again = await lab.service.move(MigrateRequest(lab.cluster.id, A, D, "ess-master"))
     zones: list[str] = []
 
-    def look(_event: Event) -> None:
+    def observer(_event: Event) -> None:
         zones.extend(lab.world.nodes[name].zone for name in lab.spares)
 
     lab.fault = votes_at_stops(lab)
-    await lab.drive(look)
+    await lab.drive(observer)
     done = await lab.task(again)
     assert done.status is TaskStatus.SUCCESS, done.fail_message
     assert zones[-1] == D

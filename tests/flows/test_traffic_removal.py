@@ -84,14 +84,14 @@ async def test_a_crash_leaves_no_node_removed(lab: Lab) -> None:
         if what.startswith("balancer."):
             crash_once(f"{when} {what}")
 
-    def look(event: Event) -> None:
+    def observer(event: Event) -> None:
         if event.what == "acted" and event.order in {3, 6, 10, 11}:
             crash_once(f"sub-step {event.order}")
 
     lab.fault = call
     while (await lab.task(task)).status is TaskStatus.RUNNING:
         with suppress(Crash):
-            await lab.drive(look)
+            await lab.drive(observer)
     await stable(lab)
     assert met == [
         *("before balancer.remove", "after balancer.remove", "sub-step 3", "sub-step 6", "sub-step 10"),

@@ -47,11 +47,11 @@ async def test_half_upgraded_nodes_do_not_wait_for_a_free_place(fast_home: Path)
             await connection.execute(update(task).where(task.c.id.in_(ids)).values(at_rest=False))
         begun = asyncio.Event()
 
-        def look(event: Event) -> None:
+        def observer(event: Event) -> None:
             if event.node in first.total:
                 begun.set()
 
-        async with running(service, look):
+        async with running(service, observer):
             await begun.wait()
             now = [await service.task(one.id) for one in halfway]
             await service.abort(first.id)

@@ -14,11 +14,11 @@ from shardlift.store.sqlite import open_database
 
 
 async def test_a_cancelled_statement_leaves_no_lock(tmp_path: Path) -> None:
-    path, begun, go_on = tmp_path / "shardlift.db", threading.Event(), threading.Event()
+    path, begun, may_finish = tmp_path / "shardlift.db", threading.Event(), threading.Event()
 
     def held() -> bool:
         begun.set()
-        return go_on.wait(60)
+        return may_finish.wait(60)
 
     async with open_database(path) as database:
 
@@ -30,7 +30,7 @@ async def test_a_cancelled_statement_leaves_no_lock(tmp_path: Path) -> None:
         writing = asyncio.create_task(write())
         await asyncio.to_thread(begun.wait, 60)
         writing.cancel()
-        go_on.set()
+        may_finish.set()
         await asyncio.wait({writing})  # its exception still refers to the cursor
         with closing(sqlite3.connect(path, timeout=2, isolation_level=None)) as other:
             other.execute("BEGIN IMMEDIATE")

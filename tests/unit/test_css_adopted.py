@@ -17,7 +17,7 @@ from shardlift.model.requests import UpgradeRequest
 from shardlift.system.clock import SystemClock
 from tests.support.api.api_client import assert_error, open_api
 from tests.support.api.api_world import World
-from tests.unit.adopted_nodes import NAMES, FakeCluster, start
+from tests.support.clusters.adopted_nodes import NAMES, FakeCluster, start
 
 __all__ = ["start"]
 

@@ -14,7 +14,7 @@ from shardlift.engine.rest import RestEngine, open_engine
 from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError
 from shardlift.model import BackupSeen, CopyState, Health, InstanceType, Node, ShardCopy, SnapshotState
-from tests.unit.engine_servers import RESET, Asked, FakeNode, Reply, listening
+from tests.support.clusters.engine_servers import RESET, Asked, FakeNode, Reply, listening
 
 DATA = Path(__file__).parent.parent / "data" / "engine"
 DEFAULTS = {

@@ -15,7 +15,7 @@ from shardlift.engine.rest import RestEngine
 from shardlift.engine.transport import Transport
 from shardlift.model import Observation, SnapshotState
 from shardlift.planning.snapshots import last_snapshots
-from tests.unit.engine_servers import HANG, Asked, FakeNode, Reply, listening
+from tests.support.clusters.engine_servers import HANG, Asked, FakeNode, Reply, listening
 from tests.unit.test_engine_rest import recorded
 
 _DAY_MS = 86_400_000

@@ -16,8 +16,7 @@ from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError, UsageError
 from shardlift.model import Access
 from shardlift.system.tls import default_context
-from tests.support.hosts.certificates import NOW, Authority, trusting
-from tests.unit.engine_servers import (
+from tests.support.clusters.engine_servers import (
     HANG,
     NO_MASTER,
     RESET,
@@ -29,6 +28,7 @@ from tests.unit.engine_servers import (
     listening,
     unused_url,
 )
+from tests.support.hosts.certificates import NOW, Authority, trusting
 
 OK = Reply(200, {"ok": True})
 GET = Call("GET", "/thing")

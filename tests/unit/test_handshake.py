@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from shardlift.engine.handshake import served_until
+from tests.support.clusters.engine_servers import FakeNode, Reply, always, listening, unused_url
 from tests.support.hosts.certificates import NOW, Authority, trusting
-from tests.unit.engine_servers import FakeNode, Reply, always, listening, unused_url
 
 
 @pytest.mark.parametrize("hours", [2, -2])

@@ -10,7 +10,7 @@ import pytest
 from shardlift.engine.calls import Call
 from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError
-from tests.unit.engine_servers import Asked, FakeNode, Reply, listening
+from tests.support.clusters.engine_servers import Asked, FakeNode, Reply, listening
 
 WHO = Call("GET", "/who")
 SET = Call("PUT", "/_cluster/settings", body={"persistent": {"a": "b"}})

@@ -134,7 +134,7 @@ def test_an_open_page_ends_five_seconds_after_its_sign_in(pages: int) -> None:
     async def render() -> Shown:
         return Shown("wall", State.OK, "")
 
-    async def look() -> None:
+    async def scenario() -> None:
         renderings, streams = Renderings(Known()), {}
         async with AsyncExitStack() as stack:
             for token in (*["stays"] * pages, "ends"):
@@ -145,7 +145,7 @@ def test_an_open_page_ends_five_seconds_after_its_sign_in(pages: int) -> None:
                 assert [event async for event in streams["ends"]][-1] == SIGNED_OUT
             assert await anext(streams["stays"]) != SIGNED_OUT
 
-    run_virtual(look())
+    run_virtual(scenario())
 
 
 async def test_a_form_of_another_site_signs_nobody_in(api: ApiClient, key: Credentials) -> None:

@@ -7,7 +7,7 @@ import pytest
 from shardlift.engine.indices import RestIndices
 from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError
-from tests.unit.engine_servers import Asked, FakeNode, Reply, listening
+from tests.support.clusters.engine_servers import Asked, FakeNode, Reply, listening
 
 
 def writing(*indices: str) -> Reply:

@@ -202,28 +202,28 @@ async def _sees_a_restart(cluster: RealCluster) -> None:
 async def _elected_instead_of(before: str, engine: RestEngine) -> str:
     """Return the next master. The old one steps down a moment after its exclusion."""
 
-    async def look() -> str | None:
+    async def read() -> str | None:
         now = await engine.elected()
         return now if now != before else None
 
-    return await _until(look)
+    return await _until(read)
 
 
 async def _unassigned(engine: RestEngine) -> list[ShardCopy]:
     """Return the unassigned copies once the master has noticed the missing node."""
 
-    async def look() -> list[ShardCopy]:
+    async def read() -> list[ShardCopy]:
         return [copy for copy in await engine.shards() if copy.state is CopyState.UNASSIGNED]
 
-    return await _until(look)
+    return await _until(read)
 
 
-async def _until(look: Callable[[], Awaitable[T | None]]) -> T:
-    """Call `look` less and less often until it finds something, and return that."""
+async def _until(read: Callable[[], Awaitable[T | None]]) -> T:
+    """Call `read` less and less often until it finds something, and return that."""
     pause_s = 0.05
     async with asyncio.timeout(60):
         while True:
-            if found := await look():
+            if found := await read():
                 return found
             await asyncio.sleep(pause_s)
             pause_s = min(pause_s * 2, 1)
