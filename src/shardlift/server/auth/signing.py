@@ -35,8 +35,8 @@ _DATE_CHARS = len("20230105T022339Z")
 _DATE = re.compile(r"[0-9]{8}T[0-9]{6}Z")
 _SIGNATURE = re.compile(r"[0-9a-f]{64}")
 _EMPTY_SHA256 = hashlib.sha256(b"").hexdigest().encode()
-# Clients send the same path, the same start of their header and, for a second, the same date again and again. The
-# caches have limits, and contain no secrets.
+# Clients send the same path and the same start of their header again and again. The caches have limits, and contain
+# no secrets.
 _CACHED = 1024
 _CACHED_CHARS = 512
 
@@ -241,11 +241,9 @@ def _date_of(raw: bytes | None, now: datetime) -> str:
     return text
 
 
-@lru_cache(_CACHED)
 def _time_of(date: str) -> datetime | None:
     try:
-        # strptime alone would accept one digit instead of two.
-        return datetime.strptime(date if _DATE.fullmatch(date) else "", DATE_FORMAT).replace(tzinfo=UTC)
+        return datetime.fromisoformat(date) if _DATE.fullmatch(date) else None  # alone, it accepts other forms too
     except ValueError:  # a 30th of February
         return None
 
