@@ -12,7 +12,7 @@ from contextvars import ContextVar
 from dataclasses import asdict, dataclass
 from datetime import timedelta
 
-from shardlift.access.rights import Right, guarded, needs, require
+from shardlift.access.rights import Right, guarded, needs
 from shardlift.model.requests import Page
 from shardlift.store.audit import AuditRow, AuditStore
 from shardlift.store.audit_chain import Verified
@@ -53,11 +53,6 @@ def acting(act: Act) -> Iterator[Act]:
 
 def current_act() -> Act | None:
     return _act.get()
-
-
-def require_administrator(what: str) -> None:
-    """Raise NotPermittedError unless the caller is one."""
-    require(Right.REBUILD_INDICES, what)
 
 
 def note(

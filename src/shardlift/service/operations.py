@@ -19,6 +19,7 @@ from typing import Any
 import structlog
 
 from shardlift.access.audit import FAILED, Act, Audit, acting, current_act
+from shardlift.access.rights import Right, guarded, needs
 from shardlift.errors import BusyError, NotFoundError, ShardliftError, error_of
 from shardlift.model.job import Job, JobKind, JobStatus
 from shardlift.store.jobs import JobStore
@@ -110,8 +111,12 @@ def _aborted() -> ShardliftError:
 Work = Callable[[Progress], Awaitable[None]]
 
 
+@guarded
 class Operations:
-    """The operations of this process: those that run, and the newest that have ended."""
+    """The operations of this process: those that run, and the newest that have ended.
+
+    `show_own` and `abort_own` are for the page, which remembers which operations the caller may see.
+    """
 
     def __init__(self, audit: Audit, clock: Clock, store: Store) -> None:
         self._store = store
@@ -120,6 +125,7 @@ class Operations:
         self._clock = clock
         self._known: OrderedDict[str, Progress] = OrderedDict()
 
+    @needs(Right.RUN_TASKS)
     def begin(self, action: str, subject: str, work: Work) -> Operation:
         """Start the work. Raises BusyError while too many operations run."""
         running = sum(not one.ended.is_set() for one in self._known.values())
@@ -134,7 +140,18 @@ class Operations:
             del self._known[old]
         return progress.operation
 
+    @needs(Right.FOLLOW_OPERATIONS)
     async def show(self, operation_id: str, wait_s: float = 0) -> Operation:
+        """Return any operation, as `show_own` does."""
+        return await self.show_own(operation_id, wait_s)
+
+    @needs(Right.FOLLOW_OPERATIONS)
+    async def abort(self, operation_id: str) -> Operation:
+        """End any operation, as `abort_own` does."""
+        return await self.abort_own(operation_id)
+
+    @needs(Right.OPEN_PAGE)
+    async def show_own(self, operation_id: str, wait_s: float = 0) -> Operation:
         """Return the operation once it has ended, or as it is after `wait_s`. Raises NotFoundError."""
         progress = self._known.get(operation_id)
         if progress is None:
@@ -158,7 +175,8 @@ class Operations:
             remedy="repeat the request that began it: the server has started anew, or ended the operation long ago",
         )
 
-    async def abort(self, operation_id: str) -> Operation:
+    @needs(Right.RUN_TASKS)
+    async def abort_own(self, operation_id: str) -> Operation:
         """End the operation, and return it once it has undone what it must. Raises NotFoundError."""
         progress = self._known.get(operation_id)
         if progress is None:
@@ -171,6 +189,7 @@ class Operations:
             await progress.ended.wait()
         return progress.operation
 
+    @needs(Right.INTERNAL)
     async def close(self) -> None:
         """Cancel what runs, and wait until it has undone what it must."""
         tasks = [one.task for one in self._known.values() if one.task is not None and not one.ended.is_set()]

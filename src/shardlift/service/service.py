@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from shardlift.access.agencies import Agencies
 from shardlift.access.audit import Audit, note
 from shardlift.access.keys import Keys
+from shardlift.access.rights import Right, guarded, needs
 from shardlift.access.sessions import Sessions
 from shardlift.config.home import home_id
 from shardlift.config.settings import Settings
@@ -56,6 +57,7 @@ from shardlift.service.clusters.repairs import Repairs
 from shardlift.service.clusters.spare_hosts import SpareHosts
 from shardlift.service.home.images import ImageFiles
 from shardlift.service.operations import Operation, Operations, Progress
+from shardlift.service.rights import permit_check, permit_policy, permit_values
 from shardlift.service.tasks.control import TaskControl
 from shardlift.service.tasks.node_work import NodeWork
 from shardlift.service.tasks.reindexing import IndexRebuilder
@@ -88,6 +90,7 @@ if TYPE_CHECKING:
 _WAIT_MAX_S = 60.0
 
 
+@guarded
 class Service:
     """Accepts and answers all requests. Tasks and jobs run in the runner; clusters are created and deleted here."""
 
@@ -138,6 +141,7 @@ class Service:
         )
         self.repairs = Repairs(self.store, backend, self.leases.held)
 
+    @needs(Right.INTERNAL)
     def runner(self, kinds: Iterable[JobKind] = JobKind, **more: Any) -> Runner:
         """Return what runs the tasks of this service, and its jobs of these kinds. `more`: options of `Runner`."""
         from shardlift.work.jobs import Jobs  # noqa: PLC0415 - slow to import, and most commands run no task
@@ -149,6 +153,7 @@ class Service:
 
     # projects and keys
 
+    @needs(Right.MANAGE_PROJECTS)
     async def create_project(self, name: str) -> Credentials:
         """Make a project with one access key. Only this answer has its secrets."""
         if not name or len(name) > 64 or not name.isprintable() or name == "*":  # noqa: PLR2004  (the column's width)
@@ -160,9 +165,11 @@ class Service:
             )
         return await self.keys.create_project(name)
 
+    @needs(Right.MANAGE_PROJECTS)
     async def projects(self) -> tuple[Project, ...]:
         return tuple(Project(*row) for row in await self.store.projects())
 
+    @needs(Right.MANAGE_PROJECTS)
     async def project_id(self, ref: str) -> str:
         """Return the id of a project, given by id or name. Raises NotFoundError."""
         for project in await self.projects():
@@ -174,12 +181,14 @@ class Service:
 
     # images
 
+    @needs(Right.PULL_IMAGES)
     def begin_pull(self, ref: str) -> Operation:
         """Fetch an image in the background. Raises NotFoundError for an unknown one."""
         image = self.backend.image(ref)
         note("image.pull", subject=image.reference)
         return self.operations.begin("image.pull", image.reference, lambda report: self.image_files.pull(image, report))
 
+    @needs(Right.SEE)
     async def targets(self, cluster_id: str, upgrade_type: str, project_id: str | None = None) -> tuple[Image, ...]:
         """Return the images that an upgrade of this type accepts, the most recommended first."""
         cluster = await self.adoption.refreshed(await self.cluster(cluster_id, project_id), keep=False)
@@ -187,12 +196,14 @@ class Service:
 
     # clusters
 
+    @needs(Right.CREATE_CLUSTERS)
     async def create_cluster(self, request: CreateCluster) -> Cluster:
         note("cluster.create", project_id=request.project_id, subject=request.name)
         made = await self._maker.create(request)
         note("cluster.create", cluster_id=made.id)
         return made
 
+    @needs(Right.CREATE_CLUSTERS)
     def begin_create(self, request: CreateCluster) -> Operation:
         """Create a cluster in the background. Raises UsageError or NotFoundError if the request itself is wrong."""
         validate(request)
@@ -210,6 +221,7 @@ class Service:
 
         return self.operations.begin("cluster.create", request.name, create)
 
+    @needs(Right.CREATE_CLUSTERS)
     async def begin_delete(self, cluster: Cluster) -> Operation:
         """Delete a cluster in the background. Raises BusyError while a task runs on it."""
         _may_delete(cluster)
@@ -221,6 +233,7 @@ class Service:
 
         return self.operations.begin("cluster.delete", cluster.name, delete)
 
+    @needs(Right.ADOPT)
     async def adopt(self, project_id: str, name: str, access: Access, *, replaces: bool = False) -> Adopted:
         """Take care of a cluster that somebody else has created. The server connects there with this login."""
         note("cluster.adopt", project_id=project_id, subject=name)
@@ -228,12 +241,14 @@ class Service:
         note("cluster.adopt", cluster_id=adopted.cluster.id)
         return adopted
 
+    @needs(Right.ADOPT)
     async def inspect(self, cluster: Cluster) -> Mapping[str, HostReport]:
         """Return what an upgrade would meet on the host of each node. Raises UsageError without access to them."""
         hosts = self.backend.hosts(cluster)
         _require_ssh(cluster, hosts)
         return await hosts.inspect(cluster.nodes)
 
+    @needs(Right.ADOPT)
     async def forget(self, cluster: Cluster, *, force: bool = False) -> None:
         """Forget an adopted cluster, which goes on as it is. Raises BusyError while a task runs on it."""
         note("cluster.forget", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
@@ -252,20 +267,24 @@ class Service:
 
         await despite_late_renewals(attempt)
 
+    @needs(Right.SEE)
     async def clusters(
         self, project_id: str | None = None, *, start: int = 1, limit: int | None = None
     ) -> Page[Cluster]:
         total, items = await self.store.clusters(project_id, start, limit)
         return Page(total, items)
 
+    @needs(Right.SEE)
     async def cluster(self, ref: str, project_id: str | None = None) -> Cluster:
         return await self.store.cluster(ref, project_id)
 
+    @needs(Right.CREATE_CLUSTERS)
     async def delete_cluster(self, ref: str, project_id: str | None = None) -> None:
         cluster = await self.cluster(ref, project_id)
         _may_delete(cluster)
         await self._maker.delete(cluster)
 
+    @needs(Right.NAME_PROGRAMS)
     async def set_hook(self, ref: str, hook: TrafficHook | None, project_id: str | None = None) -> HookSet:
         """Set the traffic hook of an idle cluster, None for none. HAProxy must know its nodes.
 
@@ -275,6 +294,7 @@ class Service:
         note("cluster.hook", project_id=cluster.project_id, cluster_id=cluster.id, subject=cluster.name)
         return await self._hooks.set(cluster, hook)
 
+    @needs(Right.READ)
     async def node_states(self, cluster: Cluster, spares: Sequence[Node] = ()) -> dict[str, NodeState]:
         """Return each node's process and the version that it reports, by node name. `spares` are added."""
         try:
@@ -297,6 +317,7 @@ class Service:
             states[node.name] = NodeState(None if process is None else process.pid, version, version is not None)
         return states
 
+    @needs(Right.SEE)
     def possible_targets(self, cluster: Cluster) -> tuple[Image, ...]:
         """Return the images that the cluster can go to in one step."""
         images = self.backend.images()
@@ -304,12 +325,16 @@ class Service:
 
     # checks and tasks
 
+    @needs(Right.CHECK)
     async def check(self, request: UpgradeRequest, project_id: str | None = None) -> CheckReport:
         """Apply every rule to a fresh observation, and plan the upgrade. Changes nothing.
 
         A rehearsal brings the image to the hosts, and removes it again.
         """
-        cluster = await self.adoption.refreshed(await self.cluster(request.cluster_id, project_id), keep=False)
+        cluster = await self.cluster(request.cluster_id, project_id)
+        permit_check(self.backend, cluster)
+        permit_policy(request.policy)
+        cluster = await self.adoption.refreshed(cluster, keep=False)
         require_checkable(cluster)
         image, intent = self.backend.target(cluster, request.image), upgrade_intent(cluster, request)
         if not intent.rehearse:
@@ -318,8 +343,10 @@ class Service:
         _require_ssh(cluster, self.backend.hosts(cluster))
         return await self.admission.rehearse(cluster, image, intent)
 
+    @needs(Right.RUN_TASKS)
     async def runbook(self, request: UpgradeRequest) -> tuple[Action, ...]:
         """Return the upgrade as requests and commands for a person. Changes nothing, and raises as `upgrade`."""
+        permit_policy(request.policy)
         cluster = await self.adoption.refreshed(await self.cluster(request.cluster_id), keep=False)
         image = self.backend.target(cluster, request.image)
         report, rule_input = await check_rules(
@@ -335,6 +362,7 @@ class Service:
             )
         return await in_thread_if_large(rule_input.seen, runbook, rule_input, plan)
 
+    @needs(Right.RUN_TASKS)
     async def upgrade(
         self, request: UpgradeRequest, project_id: str | None = None, *, patience: Patience | None = None
     ) -> Task:
@@ -344,6 +372,7 @@ class Service:
         """
         cluster = await self.cluster(request.cluster_id, project_id)
         note("upgrade", project_id=cluster.project_id, cluster_id=cluster.id)
+        permit_policy(request.policy)
         cluster = await self.adoption.refreshed(cluster)
         image = self.backend.target(cluster, request.image)
         if request.upgrade_type is not None:
@@ -355,36 +384,46 @@ class Service:
         note("upgrade", task_id=task.id)
         return task
 
+    @needs(Right.RUN_TASKS)
     async def move(self, request: Move, project_id: str | None = None, *, patience: Patience | None = None) -> Task:
         """Check a change of zones, a replacement or a restart, then store it as a RUNNING task."""
-        return await self._node_work.begin(await self.cluster(request.cluster_id, project_id), request, patience)
+        cluster = await self.cluster(request.cluster_id, project_id)
+        permit_values(self.spare_hosts, cluster, request)
+        return await self._node_work.begin(cluster, request, patience)
 
+    @needs(Right.RUN_TASKS)
     async def check_move(self, request: Move, project_id: str | None = None) -> CheckReport:
         """Check what `move` would do. Changes nothing."""
         cluster = await self.cluster(request.cluster_id, project_id)
+        permit_values(self.spare_hosts, cluster, request)
         require_checkable(cluster)
         with self.activities.recording(cluster.id):
             return await self._node_work.check(cluster, request)
 
+    @needs(Right.SEE)
     async def tasks(
         self, cluster_id: str, *, kind: TaskKind | None = None, start: int = 1, limit: int = 10
     ) -> Page[Task]:
         total, items = await self.store.tasks(cluster_id, kind, start, limit)
         return Page(total, await self._control.with_turns(items))
 
+    @needs(Right.SEE)
     async def task(self, task_id: str, project_id: str | None = None) -> Task:
         """Return the task. Another project's task gets the same NotFoundError, as fast, as a missing one."""
         return await self._with_turn(await self.store.task(task_id, project_id))
 
+    @needs(Right.SEE)
     async def newest_tasks(self, cluster_ids: Sequence[str], *, brief: bool = False) -> dict[str, Task]:
         """See `Store.newest_tasks`. Those that wait for their turn say so."""
         found = await self.store.newest_tasks(cluster_ids, brief=brief)
         return dict(zip(found, await self._control.with_turns(tuple(found.values())), strict=True))
 
+    @needs(Right.INTERNAL)
     async def recent_tasks(self, since: datetime) -> tuple[Task, ...]:
         """Return the tasks that run, or have ended since then. Those that wait for their turn say so."""
         return await self._control.with_turns(await self.store.recent_tasks(since))
 
+    @needs(Right.READ)
     async def wait_task(self, task_id: str, after_revision: int, timeout_s: float, token: str = "") -> Task:
         """Return the task once its revision is above `after_revision`, or as it is after `timeout_s` (60 at most).
 
@@ -396,21 +435,27 @@ class Service:
     async def _with_turn(self, task: Task) -> Task:
         return (await self._control.with_turns((task,)))[0]
 
+    @needs(Right.RUN_TASKS)
     async def pause(self, task_id: str, project_id: str | None = None) -> Task:
         return await self._changed("pause", self._control.pause, task_id, project_id)
 
+    @needs(Right.RUN_TASKS)
     async def resume(self, task_id: str, project_id: str | None = None) -> Task:
         return await self._changed("resume", self._control.resume, task_id, project_id)
 
+    @needs(Right.RUN_TASKS)
     async def approve(self, task_id: str, project_id: str | None = None) -> Task:
         return await self._changed("approve", self._control.approve, task_id, project_id)
 
+    @needs(Right.RUN_TASKS)
     async def retry(self, task_id: str, project_id: str | None = None) -> Task:
         return await self._changed("retry", self._control.retry, task_id, project_id)
 
+    @needs(Right.RUN_TASKS)
     async def abort(self, task_id: str, project_id: str | None = None) -> Task:
         return await self._changed("abort", self._control.abort, task_id, project_id)
 
+    @needs(Right.RUN_TASKS)
     async def set_policy(self, task_id: str, change: PolicyChange, project_id: str | None = None) -> Task:
         return await self._changed("policy", lambda task: self._control.set_policy(task, change), task_id, project_id)
 

@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 
+from shardlift.access.rights import Right, guarded, needs
 from shardlift.config.settings import Settings
 from shardlift.errors import BusyError, DriverError, RefusedError, ShardliftError, UsageError
 from shardlift.execution.backend import Backend
@@ -54,6 +55,7 @@ class Patience:
             raise ShardliftError("the client has left before the answer, so no task begins", remedy="ask again")
 
 
+@guarded
 @dataclass(frozen=True)
 class Admission:
     """Checks what a request intends, and stores it as a task. `activities`: what hosts do for it meanwhile."""
@@ -65,6 +67,7 @@ class Admission:
     clock: Clock
     activities: Activities
 
+    @needs(Right.RUN_TASKS)
     async def admit(
         self,
         cluster: Cluster,
@@ -99,6 +102,7 @@ class Admission:
             task = await (despite_late_renewals(attempt) if lease is None else attempt())
         return await self.store.task(task.id)
 
+    @needs(Right.RUN_TASKS)
     async def rehearse(self, cluster: Cluster, image: Image, intent: Intent) -> CheckReport:
         """Check with a rehearsal: bring the image to the hosts, and remove it again."""
 

@@ -17,6 +17,7 @@ from datetime import timedelta
 import structlog
 
 from shardlift.access.audit import note
+from shardlift.access.rights import Right, guarded, needs
 from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, NotFoundError, RefusedError, ShardliftError, UsageError
 from shardlift.execution.backend import Backend
@@ -49,6 +50,7 @@ class NoRepositoryError(RefusedError):
     """The cluster's nodes have no folder that snapshots may go to, or nobody has said which repository takes them."""
 
 
+@guarded
 class Snapshots:
     """The snapshots of all clusters. `held` takes a cluster's lease: nobody else acts on the cluster meanwhile."""
 
@@ -60,16 +62,19 @@ class Snapshots:
         self._held = held
         self._told: dict[str, str] = {}
 
+    @needs(Right.READ)
     async def list(self, cluster: Cluster) -> tuple[Snapshot, ...]:
         """Return the cluster's snapshots, newest first. Raises EngineError when the cluster does not answer."""
         async with self._backend.engine(cluster) as engine:
             return await self._list(cluster, engine)
 
+    @needs(Right.READ)
     async def find(self, cluster: Cluster, name: str) -> Snapshot | None:
         """Return the snapshot of this name. Quicker than the list. Raises EngineError."""
         async with self._backend.engine(cluster) as engine:
             return await self._find(cluster, engine, name)
 
+    @needs(Right.CHECK)
     async def obstacle(self, cluster: Cluster) -> ShardliftError | None:
         """Return why no snapshot could begin, even once the cluster is free. Changes nothing."""
         try:
@@ -80,6 +85,7 @@ class Snapshots:
             return error
         return None
 
+    @needs(Right.TAKE_SNAPSHOTS)
     async def create(self, cluster: Cluster, name: str, *, description: str = "", indices: str = "") -> Snapshot:
         """Start a snapshot and return while it runs. `indices`: names and patterns joined by commas; all by default.
 
@@ -95,12 +101,14 @@ class Snapshots:
         async with self._acting(cluster) as engine:
             return await self._create(cluster, engine, name, indices, Note(description))
 
+    @needs(Right.INTERNAL)
     async def create_under(self, lease: Lease, cluster: Cluster, name: str, description: str) -> Snapshot:
         """Start a snapshot of all indices, for a job that holds the lease. Raises as `create` does."""
         async with self._backend.engine(cluster) as engine:
             lease.check()
             return await self._create(cluster, engine, name, "", Note(description))
 
+    @needs(Right.TAKE_SNAPSHOTS)
     async def delete(self, cluster: Cluster, ref: str) -> None:
         """Delete a snapshot, given by id or name. One that runs is stopped.
 
@@ -119,6 +127,7 @@ class Snapshots:
             note("snapshot.delete", subject=found[0].seen.name)
             await _delete(cluster, engine, found[:1])
 
+    @needs(Right.TAKE_SNAPSHOTS)
     async def configure(self, cluster: Cluster, settings: SnapshotSettings, *, delete_automatic: bool = False) -> None:
         """Store how the cluster's snapshots are taken. A changed schedule counts from now on.
 
@@ -140,6 +149,7 @@ class Snapshots:
 
     # automatic snapshots
 
+    @needs(Right.INTERNAL)
     async def run(self, site: str | None = None) -> None:
         """Take automatic snapshots when they are due, until cancelled. `site`: only those of its clusters."""
         while True:  # the loop of the process, as the runner's
@@ -149,6 +159,7 @@ class Snapshots:
                 _log.warning("the database did not answer", error=error.message)
             await self._clock.sleep(_LOOK_S)
 
+    @needs(Right.INTERNAL)
     async def look(self, site: str | None = None) -> None:
         """Take each automatic snapshot that is due now. The next look tries again what fails, or waits for a task."""
         for wanted in await self._kept.automatic(site):

@@ -8,7 +8,8 @@ from http import HTTPStatus
 
 import structlog
 
-from shardlift.access.audit import current_act, note, require_administrator
+from shardlift.access.audit import current_act, note
+from shardlift.access.rights import Right, guarded, needs
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError, NotFoundError, RefusedError, ShardliftError
 from shardlift.execution.backend import Backend
@@ -27,11 +28,7 @@ _AGAIN_FIRST_S, _AGAIN_LAST_S = 30.0, 300.0
 _log = structlog.get_logger(__name__)
 
 
-def require_right_to_rebuild() -> None:
-    """Raise NotPermittedError unless the caller may rebuild indices, or let an upgrade path do that."""
-    require_administrator("rebuild indices, because that deletes the old ones")
-
-
+@guarded
 class IndexRebuilder:
     """Stores jobs that rebuild indices. Clients follow them as operations."""
 
@@ -41,17 +38,18 @@ class IndexRebuilder:
         self._backend = backend
         self._clock = clock
 
+    @needs(Right.SEE)  # the page says which indices hold up a path
     async def plan(self, cluster: Cluster, image: Image) -> ReindexPlan:
         """Return the indices that the image cannot open. Changes nothing. Raises as `find_old_indices` does."""
         return await find_old_indices(self._backend, cluster, image)
 
+    @needs(Right.REBUILD_INDICES)  # it deletes the old ones
     async def begin(self, cluster: Cluster, image: Image) -> Operation:
         """Rebuild all indices that can be rebuilt, in the background. Raises RefusedError if there are none.
 
         If a job rebuilds them already, the answer is that job.
         """
         note("cluster.reindex", project_id=cluster.project_id, cluster_id=cluster.id, subject=image.reference)
-        require_right_to_rebuild()
         require_free(cluster)
         plan = await find_old_indices(self._backend, cluster, image)
         if not plan.rebuilds:
@@ -77,11 +75,12 @@ class IndexRebuilder:
             created_at=self._clock.now(),
             rebuilds=rebuilds,
             progress={"stage": f"waiting until nothing else works on {cluster.name}"},
-            act={} if act is None else {name: value for name, value in asdict(act).items() if isinstance(value, str)},
+            act={} if act is None else asdict(act),
         )
         await self._jobs.add(job)
         return job
 
+    @needs(Right.INTERNAL)
     async def scan(self, site: str | None = None) -> None:
         """Store a job for each half-built index that no job knows: after a restored backup, or an earlier release.
 

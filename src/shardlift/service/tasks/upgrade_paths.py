@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from shardlift.access.audit import note
+from shardlift.access.rights import Right, guarded, needs, require
 from shardlift.errors import NotFoundError, RefusedError
 from shardlift.execution.backend import Backend
 from shardlift.model import (
@@ -25,8 +26,8 @@ from shardlift.planning.paths.later_hops import foreseen
 from shardlift.planning.paths.upgrade_path import find_upgrade_path, plan_hops
 from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.rule_input import RuleInput, blocks
+from shardlift.service.rights import permit_check, permit_policy
 from shardlift.service.tasks.control import TaskControl
-from shardlift.service.tasks.reindexing import require_right_to_rebuild
 from shardlift.service.tasks.upgrade_types import require_hands
 from shardlift.store.jobs import JobStore, occupied
 from shardlift.store.store import Store, require_free
@@ -39,6 +40,7 @@ from shardlift.work.snapshots import Snapshots
 from shardlift.work.stages import queued_after
 
 
+@guarded
 class UpgradePaths:
     """The upgrade paths of all clusters."""
 
@@ -62,6 +64,7 @@ class UpgradePaths:
 
     # finding one
 
+    @needs(Right.CHECK)
     def way(self, cluster: Cluster, request: UpgradeRequest, via: Sequence[str] = ()) -> tuple[Image, ...]:
         """Return the image of each hop. Raises NotFoundError, and RefusedError if there is no upgrade path."""
         target = self._backend.target(cluster, request.image)
@@ -81,8 +84,11 @@ class UpgradePaths:
             )
         return found
 
+    @needs(Right.CHECK)
     async def plan(self, cluster: Cluster, request: UpgradeRequest, via: Sequence[str] = ()) -> UpgradePathReport:
         """Check each hop of the upgrade path. Changes nothing. Raises as `way` does, and BusyError during a task."""
+        permit_check(self._backend, cluster)
+        permit_policy(request.policy)
         images = self.way(cluster, request, via)
         require_free(cluster)
         intent = replace(upgrade_intent(cluster, request), rehearse=False)  # each hop has its own, when it begins
@@ -114,6 +120,7 @@ class UpgradePaths:
 
     # beginning and ending one
 
+    @needs(Right.RUN_TASKS)
     async def begin(
         self, cluster: Cluster, request: UpgradeRequest, via: Sequence[str] = (), *, reindex: bool = False
     ) -> UpgradePath:
@@ -122,8 +129,7 @@ class UpgradePaths:
         `reindex`: between two hops, rebuild the indices that the next version cannot open.
         """
         note("route.begin", project_id=cluster.project_id, cluster_id=cluster.id)
-        if reindex:
-            require_right_to_rebuild()
+        _permit(request, reindex=reindex)
         require_hands(cluster, self._backend.hosts(cluster), request.policy, request.strategy or cluster.strategy)
         await self.require_none(cluster)
         report = await self.plan(cluster, request, via)
@@ -145,6 +151,7 @@ class UpgradePaths:
         note("route.begin", task_id=task.id)
         return await self.newest(cluster)
 
+    @needs(Right.RUN_TASKS)
     async def queue(self, requests: Sequence[UpgradeRequest], *, snapshot: bool = False, reindex: bool = False) -> None:
         """Store a path for each request, or for none. Each begins when the one before it has succeeded.
 
@@ -155,8 +162,7 @@ class UpgradePaths:
         for request in requests:
             cluster = await self._store.cluster(request.cluster_id)
             note("route.begin", project_id=cluster.project_id, cluster_id=cluster.id)
-            if reindex:
-                require_right_to_rebuild()
+            _permit(request, reindex=reindex)
             require_hands(cluster, self._backend.hosts(cluster), request.policy, request.strategy or cluster.strategy)
             require_free(cluster)
             await self.require_none(cluster)
@@ -168,6 +174,7 @@ class UpgradePaths:
             before = cluster
         await self._jobs.add(*paths)
 
+    @needs(Right.CHECK)
     async def snapshot_findings(self, cluster: Cluster) -> tuple[Finding, ...]:
         """Return what would keep a path from taking its snapshot. Its turn may come at night, when nobody looks."""
         error = await self._snapshots.obstacle(cluster)
@@ -182,21 +189,24 @@ class UpgradePaths:
             str(uuid.uuid4()), cluster.id, cluster.project_id, JobKind.UPGRADE, request, self._clock.now(), images=hops
         )
 
+    @needs(Right.REBUILD_INDICES)
     async def allow_rebuilds(self, cluster: Cluster) -> None:
         """Let the running path rebuild the indices that its next hop cannot open, and then go on."""
         note("route.reindex", project_id=cluster.project_id, cluster_id=cluster.id)
-        require_right_to_rebuild()
         await self._jobs.resume((await self._running(cluster)).id, reindex=True)
 
+    @needs(Right.SEE)
     async def running(self) -> dict[str, UpgradePath]:
         """Return the RUNNING path of each cluster that has one, by the cluster's id."""
         return {one.cluster_id: one.as_path() for one in await self._jobs.active(JobKind.UPGRADE)}
 
+    @needs(Right.RUN_TASKS)
     async def require_none(self, cluster: Cluster) -> None:
         """Raises BusyError while the cluster is on an upgrade path."""
         if await self._jobs.active(JobKind.UPGRADE, cluster.id):
             raise occupied(JobKind.UPGRADE, cluster.id, cluster.name)
 
+    @needs(Right.SEE)
     async def newest(self, cluster: Cluster) -> UpgradePath:
         """Return the newest upgrade path of the cluster. Raises NotFoundError if there was none."""
         upgrade_paths = await self._jobs.of_cluster(cluster.id, JobKind.UPGRADE, limit=1)
@@ -209,16 +219,19 @@ class UpgradePaths:
             )
         return upgrade_paths[0].as_path()
 
+    @needs(Right.SEE)
     async def of_cluster(self, cluster: Cluster) -> tuple[UpgradePath, ...]:
         """Return the upgrade paths of the cluster, newest first."""
         return tuple(one.as_path() for one in await self._jobs.of_cluster(cluster.id, JobKind.UPGRADE))
 
+    @needs(Right.RUN_TASKS)
     async def resume(self, cluster: Cluster) -> UpgradePath:
         """Try now to begin the next hop, instead of half a minute after the last try."""
         note("route.resume", project_id=cluster.project_id, cluster_id=cluster.id)
         await self._jobs.resume((await self._running(cluster)).id)
         return await self.newest(cluster)
 
+    @needs(Right.RUN_TASKS)
     async def abort(self, cluster: Cluster) -> UpgradePath:
         """Begin no further hop, and abort the task of the present one."""
         note("route.abort", project_id=cluster.project_id, cluster_id=cluster.id)
@@ -240,6 +253,13 @@ class UpgradePaths:
                 remedy="`shardlift upgrade CLUSTER --to IMAGE` begins another",
             )
         return upgrade_path
+
+
+def _permit(request: UpgradeRequest, *, reindex: bool) -> None:
+    """Raise NotPermittedError unless the caller may ask for all that the job will do. The runner does not ask again."""
+    permit_policy(request.policy)
+    if reindex:
+        require(Right.REBUILD_INDICES)
 
 
 def _identity(finding: Finding) -> tuple[str, str, str]:
