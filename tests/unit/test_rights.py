@@ -15,8 +15,9 @@ import pytest_asyncio
 from fastapi.routing import iter_route_contexts
 
 from shardlift.access.sessions import Person, Role
+from shardlift.emulator.fault_requests import FaultRequest, Faults
 from shardlift.emulator.faults import create_app_with_faults
-from shardlift.model import Access, SshLogin, Wait, WaitKind
+from shardlift.model import Access, Cluster, FaultKind, SshLogin, Wait, WaitKind
 from shardlift.model.requests import Credentials, UpgradeRequest
 from shardlift.server.auth.signing import sign
 from shardlift.server.web.live import SIGNED_OUT
@@ -98,6 +99,14 @@ async def names_in(world: World) -> dict[str, str]:
     names = {"project_id": world.mine.project_id, "cluster_id": cluster, "cluster": cluster, "name": cluster}
     names |= {"task_id": task, "action_id": task, "operation_id": job.headers["location"].rpartition("/")[2]}
     return names | {"inst_type": "all", "upgrade_type": "same", "kind": "restart", "action": "resume", "number": "1"}
+
+
+async def add_cluster_over_ssh(world: World) -> Cluster:
+    cluster = replace(make_cluster(world.mine.project_id, world.target, "far"), driver="ssh")
+    access = Access((), ssh=SshLogin(None, None, {node.name: "opensearch" for node in cluster.nodes}))
+    sealed = seal_access(Encryption(world.service.settings.master_key_path), cluster, access)
+    await world.service.store.add_cluster(cluster := replace(cluster, access=sealed))
+    return cluster
 
 
 async def stored(world: World) -> object:
@@ -193,13 +202,19 @@ async def test_only_an_administrator_lets_a_path_rebuild_indices(world: World) -
 
 
 async def test_a_viewer_starts_no_check_that_works_on_hosts(own: World) -> None:
-    cluster = replace(make_cluster(own.mine.project_id, own.target, "far"), driver="ssh")
-    access = Access((), ssh=SshLogin(None, None, {node.name: "opensearch" for node in cluster.nodes}))
-    sealed = seal_access(Encryption(own.service.settings.master_key_path), cluster, access)
-    await own.service.store.add_cluster(replace(cluster, access=sealed))
+    await add_cluster_over_ssh(own)
     viewer = replace(own, mine=await own.service.keys.create(own.mine.project_id, viewer=True))
     for check in ("checks", "plan", "route/checks"):
         refused = await viewer.call("POST", f"/api/v1/clusters/far/{check}", body={})
         assert "works on its hosts" in assert_error(refused, 403, "CSS.0010")["message"]
         assert_error(await own.call("POST", f"/api/v1/clusters/far/{check}", body={}), 400, "CSS.0001")
         assert (await viewer.call("POST", f"/api/v1/clusters/books/{check}", body={"image": NEW})).status_code == 200
+
+
+async def test_a_viewer_uses_up_no_fault_with_a_call_that_it_may_not_send(own: World) -> None:
+    faults, path = Faults(own.service), f"/v1.0/{own.mine.project_id}/clusters/{own.cluster.id}/index_snapshot"
+    fault = await faults.add(own.cluster.id, FaultRequest(kind=FaultKind.CALL, call="create_snapshot"))
+    viewer = replace(own, mine=await own.service.keys.create(own.mine.project_id, viewer=True))
+    assert_error(await viewer.call("POST", path, body={}), 403, "CSS.0010")
+    assert await faults.listed(own.cluster.id) == (fault,)
+    assert_error(await own.call("POST", path, body={}), 500, "CSS.0005")

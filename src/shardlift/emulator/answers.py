@@ -11,6 +11,7 @@ from fastapi import Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from shardlift.access.rights import Right, may
 from shardlift.emulator.bodies import Body
 from shardlift.emulator.calls import call_of
 from shardlift.errors import DriverError
@@ -61,7 +62,7 @@ class AnswerFaults:
         except ApiError as error:
             await error.response()(scope, receive, send)
             return
-        call = call_of(scope)
+        call = call_of(scope) if scope["method"] == "GET" or may(Right.RUN_TASKS) else None  # the route refuses it
         found = (faults.fault_of_call(one, call) for one in faulty if call and one.project_id == caller.project_id)
         fault = next(filter(None, found), None)
         if fault is None:

@@ -7,7 +7,7 @@ from typing import Annotated, Protocol, cast
 from fastapi import APIRouter, Query, Request
 from pydantic import BaseModel, Field
 
-from shardlift.access.rights import Level
+from shardlift.access.rights import Level, Right, serves
 from shardlift.emulator.calls import CALLS, check_call
 from shardlift.emulator.identity import CALL, Account
 from shardlift.emulator.journal import Journal, RequestDocument
@@ -43,6 +43,7 @@ async def _emulation(request: Request, caller: SignedIn) -> _Emulation:
 
 
 @router.get("/requests", summary="The journal of requests")
+@serves(Right.READ)
 async def list_requests(
     request: Request,
     caller: SignedIn,
@@ -56,6 +57,7 @@ async def list_requests(
 
 
 @router.delete("/requests", summary="Empties the journal of requests")
+@serves(Right.ADD_FAULTS)
 async def clear_requests(request: Request, caller: SignedIn) -> dict[str, str]:
     """Clusters, tasks and faults stay."""
     (await _emulation(request, caller)).journal.clear()
@@ -63,6 +65,7 @@ async def clear_requests(request: Request, caller: SignedIn) -> dict[str, str]:
 
 
 @router.post("/reset", summary="Returns to the start")
+@serves(Right.ADD_FAULTS)
 async def reset(request: Request, caller: SignedIn) -> dict[str, str]:
     """Clusters, tasks, faults, images, keys and the journal are as at the start. URL, ids and secrets stay."""
     await (await _emulation(request, caller)).reset()

@@ -8,6 +8,7 @@ from fastapi import APIRouter, FastAPI, Path, Query
 from pydantic import BaseModel, Field
 from starlette.middleware import Middleware
 
+from shardlift.access.rights import Right, serves
 from shardlift.emulator.answers import AnswerFaults
 from shardlift.emulator.fault_requests import FaultRequest, Faults, simulated_clusters
 from shardlift.errors import NotFoundError
@@ -60,6 +61,7 @@ ClusterName = Annotated[str, Query(description="Id of a simulated cluster, or it
 
 
 @router.post("", summary="Adds a fault to a simulated cluster", status_code=201, openapi_extra=body_of(FaultBody))
+@serves(Faults.add)
 async def add_fault(caller: SignedIn) -> FaultDocument:
     """It starts at once. Real clusters cannot have faults."""
     body = native_parsed(FaultBody, caller.body)
@@ -68,6 +70,7 @@ async def add_fault(caller: SignedIn) -> FaultDocument:
 
 
 @router.get("", summary="Faults of a simulated cluster")
+@serves(Right.READ)
 async def list_faults(caller: SignedIn, cluster: ClusterName) -> FaultList:
     """All active faults, oldest first."""
     found = await located(cluster, caller)
@@ -75,6 +78,7 @@ async def list_faults(caller: SignedIn, cluster: ClusterName) -> FaultList:
 
 
 @router.delete("", summary="Clears all faults of a simulated cluster")
+@serves(Faults.clear)
 async def clear_faults(caller: SignedIn, cluster: ClusterName) -> FaultList:
     """Repairs what they broke, and returns them."""
     found = await located(cluster, caller)
@@ -82,6 +86,7 @@ async def clear_faults(caller: SignedIn, cluster: ClusterName) -> FaultList:
 
 
 @router.delete("/{fault_id}", summary="Clears one fault")
+@serves(Faults.clear)
 async def clear_fault(
     caller: SignedIn, cluster: ClusterName, fault_id: Annotated[str, Path(description="Id of the fault")]
 ) -> FaultList:

@@ -11,6 +11,7 @@ from fastapi import APIRouter, Request
 from fastapi.responses import JSONResponse
 from pydantic import AliasPath, BaseModel, Field
 
+from shardlift.access.rights import Right, serves
 from shardlift.server.auth.callers import read_body
 from shardlift.server.bodies import css_parsed
 from shardlift.server.errors import UNAUTHENTICATED, ApiError
@@ -40,12 +41,14 @@ class _SignIn(BaseModel):
 
 
 @router.get("/v3")
+@serves(Right.SIGN_IN)
 async def version(request: Request) -> dict[str, Any]:
     """Clients of OpenStack ask this first."""
     return {"version": {"id": "v3.6", "status": "stable", "links": [{"rel": "self", "href": f"{request.base_url}v3"}]}}
 
 
 @router.post(TOKENS)
+@serves(Right.SIGN_IN)
 async def create_token(request: Request) -> JSONResponse:
     asked = css_parsed(_SignIn, await read_body(request))
     account: Account | None = request.app.state.emulation.account

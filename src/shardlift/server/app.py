@@ -95,10 +95,11 @@ class Polls:
             await self._app(scope, receive, send)
             return
         scope["path_params"] = place.groupdict()  # the audit log reads them, too
+        scope["endpoint"] = css_upgrades.upgrade_detail
         request = Request(scope, receive)
         signature, token = (request.headers.get(name) or None for name in ("Authorization", "X-Auth-Token"))
         try:
-            caller = await css_caller(place["project_id"], await authenticate(request, signature, token))
+            caller = await css_caller(request, place["project_id"], await authenticate(request, signature, token))
             response = await css_upgrades.upgrade_detail(request, place["cluster_id"], caller)
         except ApiError as error:
             response = await api_error(request, error)

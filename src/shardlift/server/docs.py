@@ -15,6 +15,7 @@ from fastapi.responses import HTMLResponse, Response, StreamingResponse
 from pydantic import BaseModel
 from swagger_ui_bundle import swagger_ui_path
 
+from shardlift.access.rights import Right, serves
 from shardlift.server.css.schemas import ErrorBody
 from shardlift.server.native.schemas import NativeErrorBody
 
@@ -96,18 +97,22 @@ def install_docs(app: FastAPI) -> None:
     """
     assets = {name: (Path(swagger_ui_path) / name).read_bytes() for name in _TYPES}
 
+    @serves(Right.READ_DOCUMENTATION)
     async def page() -> HTMLResponse:
         return HTMLResponse(_PAGE)
 
+    @serves(Right.READ_DOCUMENTATION)
     async def start() -> Response:
         return Response(_START, media_type="text/javascript")
 
+    @serves(Right.READ_DOCUMENTATION)
     async def asset(name: str) -> StreamingResponse:
         if name not in assets:
             raise HTTPException(404)
         length = {"Content-Length": str(len(assets[name]))}
         return StreamingResponse(_pieces(assets[name]), headers=length, media_type=_TYPES[name])
 
+    @serves(Right.READ_DOCUMENTATION)
     async def document() -> dict[str, Any]:
         return openapi_document(app)
 

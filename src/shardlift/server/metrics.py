@@ -12,10 +12,10 @@ from prometheus_client.registry import Collector
 from starlette.responses import Response
 
 from shardlift import __version__
-from shardlift.access.rights import Level
+from shardlift.access.rights import Level, Right, serves
 from shardlift.model import StepStatus, Task, TaskStatus, open_at
 from shardlift.planning.estimates.eta import eta
-from shardlift.server.auth.callers import Caller, authenticate
+from shardlift.server.auth.callers import Caller, authenticate, permit_route
 from shardlift.service.service import Service
 from shardlift.store.journal import held_settings
 from shardlift.summary.phase import Phase, phase_of
@@ -35,9 +35,11 @@ _STATES = {
 
 
 @router.get("/metrics", include_in_schema=False)
+@serves(Right.READ)
 async def show_metrics(request: Request) -> Response:
     """Answer a scrape. It needs a token of an access key, and sees the clusters that this key may see."""
     caller = await _caller(request)
+    permit_route(request)
     text = await metrics_text(caller.service, None if caller.level >= Level.ADMINISTRATOR else caller.scope)
     return Response(text, media_type=_TYPE)
 
@@ -54,7 +56,7 @@ async def metrics_text(service: Service, project_id: str | None) -> bytes:
     """Return all metrics as Prometheus reads them."""
     now = service.clock.now()
     clusters = (await service.clusters(project_id)).items
-    projects = {one.id: one.name for one in await service.projects()}
+    projects = dict(await service.store.projects())
     names = {one.id: (projects[one.project_id], one.name) for one in clusters}
     tasks = await service.newest_tasks(list(names), brief=True)
     watched = [(names[cluster_id], task) for cluster_id, task in tasks.items()]

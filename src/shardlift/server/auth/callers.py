@@ -13,8 +13,8 @@ from fastapi import Depends, Path, Request, Security
 from fastapi.security import APIKeyHeader
 
 from shardlift.access.audit import SIGN_IN, current_act
-from shardlift.access.rights import Level, identify
-from shardlift.errors import NotFoundError, NotPermittedError
+from shardlift.access.rights import Level, identify, require, right_of
+from shardlift.errors import NotFoundError
 from shardlift.model import Cluster
 from shardlift.server.auth.limits import Limits, ThrottledError
 from shardlift.server.auth.signing import Claim, SignatureError, WireRequest, check_date, parse_authorization, verify
@@ -42,13 +42,6 @@ _BODY_HEADERS = {b"content-length", b"transfer-encoding"}  # without them, a req
 _SHOWN_OF_UNKNOWN = 6
 _USER_HEADER = "x-shardlift-user"
 _USER_MAX = 64
-# Besides GET, a viewer's key may use only these routes. So a new route is closed to it, unless it reads.
-_OF_VIEWERS = {
-    "/api/v1/clusters/{cluster}/checks",
-    "/api/v1/clusters/{cluster}/plan",
-    "/api/v1/clusters/{cluster}/route/checks",
-    "/api/v1/page-links",
-}
 
 _log = structlog.get_logger(__name__)
 
@@ -122,14 +115,19 @@ async def authenticate(
         raise ThrottledError(wait_s, "This key asks too often.")
     service.keys.used(key.ak)
     structlog.contextvars.bind_contextvars(project_id=key.project_id)
-    if level is Level.VIEWER and request.method != "GET" and request.scope["route"].path not in _OF_VIEWERS:
-        raise NotPermittedError("this key may only look", remedy="use a key that was created without --viewer")
+    if level is Level.VIEWER and "endpoint" in request.scope:  # do not read a body that it may not send
+        permit_route(request)
     if body is None:
         body = await read_body(request)
     clock = cast("Clock", request.app.state.clock)
     return Caller(
         service, clock, key.project_id, body, scope=key.project_id, level=level, token=key.token_sha256, ak=key.ak
     )
+
+
+def permit_route(request: Request) -> None:
+    """Raise NotPermittedError if the service would refuse the caller the request that this route `serves`."""
+    require(right_of(request.scope["endpoint"]))
 
 
 def level_of(key: Key) -> Level:
@@ -151,12 +149,14 @@ async def _owner(service: Service, request: Request) -> Caller:
 
 
 async def css_caller(
+    request: Request,
     project_id: Annotated[str, Path(description="Project ID, as `shardlift credentials` shows it.")],
     caller: Annotated[Caller, Depends(authenticate)],
 ) -> Caller:
-    """Return the caller, if the path names their own project."""
+    """Return the caller, if the path names their own project, and they may use this route."""
     if not secrets.compare_digest(project_id.encode(), caller.project_id.encode()):
         raise ApiError(NOT_PERMITTED)
+    permit_route(request)
     return caller
 
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 from fastapi import APIRouter, Depends
 from pydantic import Field
 
+from shardlift.access.rights import Right, serves
 from shardlift.hosts.at_once import on_each
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, ClusterStatus, Image, Node, StepStatus, SubStep, Task, TaskKind, TaskStatus
@@ -97,6 +98,7 @@ class ClusterList(CssDocument):
 
 
 @router.get("/clusters", summary="ListClusters: the project's clusters")
+@serves(Right.READ)
 async def list_clusters(
     caller: Annotated[Caller, Depends(css_caller)],
     start: Start = None,
@@ -109,6 +111,7 @@ async def list_clusters(
 
 
 @router.get("/clusters/{cluster_id}", summary="ShowCluster: one cluster")
+@serves(Right.READ)
 async def show_cluster(found: CssCluster) -> ClusterDetail:
     """A cluster with its nodes. It is idle when `actions` is empty and `actionProgress` is `{}`."""
     return (await _details(found.service, (found.cluster,)))[0]

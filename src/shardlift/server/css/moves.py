@@ -8,6 +8,7 @@ from typing import Annotated, Literal
 
 from fastapi import APIRouter, Path, Query, Request, Response
 
+from shardlift.access.rights import serves
 from shardlift.errors import BusyError, DriverError, NotFoundError, UsageError
 from shardlift.model import InstanceType, TaskKind, TaskStatus
 from shardlift.model.requests import MigrateRequest, ReplaceRequest, RestartRequest
@@ -27,6 +28,7 @@ from shardlift.server.errors import (
     ApiError,
     css_error,
 )
+from shardlift.service.service import Service
 
 router = APIRouter(tags=["CSS"])
 
@@ -39,6 +41,7 @@ _FIELDS = {"inst_type": BAD_NODE_TYPE, "source_az": BAD_AZ, "target_az": BAD_AZ,
     response_class=Response,
     openapi_extra=body_of(schemas.AzMigrateBody),
 )
+@serves(Service.move)
 async def update_az(
     http: Request,
     found: CssCluster,
@@ -78,6 +81,7 @@ async def update_az(
     summary="ReplaceNode: replacing a node",
     response_class=Response,
 )
+@serves(Service.move)
 async def replace_node(
     http: Request,
     found: CssCluster,
@@ -121,6 +125,7 @@ async def _under_way(found: Located, node: str) -> bool:
     return bool(newest) and newest[0].status is TaskStatus.RUNNING and newest[0].total == (node,)
 
 
+@serves(Service.move)
 async def _restart(http: Request, found: CssCluster) -> None:
     """Restarts all nodes, or the given ones, one by one. Refused if a shard would have no started copy meanwhile."""
     asked = css_parsed(schemas.RestartBody, found.body, required=False)

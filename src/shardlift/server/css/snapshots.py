@@ -11,6 +11,7 @@ from typing import Annotated
 from fastapi import APIRouter, Path, Response
 from pydantic import AliasChoices, BaseModel, BeforeValidator, Field
 
+from shardlift.access.rights import Right, serves
 from shardlift.errors import EngineError, NotFoundError, RefusedError
 from shardlift.model import Cluster, EngineKind, Snapshot, SnapshotSettings, SnapshotState
 from shardlift.server.auth.callers import CssCluster, Located
@@ -27,6 +28,7 @@ from shardlift.server.errors import (
     ApiError,
     css_error,
 )
+from shardlift.work.snapshots import Snapshots
 
 router = APIRouter(prefix="/v1.0/{project_id}/clusters/{cluster_id}", tags=["CSS"])
 
@@ -154,6 +156,7 @@ class PolicyAnswer(CssDocument):
     status_code=201,
     openapi_extra=body_of(CreateSnapshotBody),
 )
+@serves(Snapshots.create)
 async def create_snapshot(found: CssCluster) -> SnapshotAnswer:
     """The snapshot runs when the answer leaves. The list shows when it is COMPLETED."""
     asked = css_parsed(CreateSnapshotBody, found.body)
@@ -165,6 +168,7 @@ async def create_snapshot(found: CssCluster) -> SnapshotAnswer:
 
 
 @router.get("/index_snapshots", summary="ListSnapshots: the cluster's snapshots")
+@serves(Right.READ)
 async def list_snapshots(found: CssCluster) -> SnapshotList:
     """All snapshots in the cluster's repository, newest first."""
     with _css_errors():
@@ -173,6 +177,7 @@ async def list_snapshots(found: CssCluster) -> SnapshotList:
 
 
 @router.delete("/index_snapshot/{snapshot_id}", summary="DeleteSnapshot: deleting a snapshot", response_class=Response)
+@serves(Snapshots.delete)
 async def delete_snapshot(found: CssCluster, snapshot_id: Annotated[str, Path(description="Snapshot ID")]) -> None:
     """A snapshot that runs is stopped."""
     try:
@@ -183,6 +188,7 @@ async def delete_snapshot(found: CssCluster, snapshot_id: Annotated[str, Path(de
 
 
 @router.get("/index_snapshot/policy", summary="ShowAutoCreatePolicy: the policy of automatic snapshots")
+@serves(Right.READ)
 async def show_auto_create_policy(found: CssCluster) -> PolicyAnswer:
     """With the settings of the snapshot function."""
     return PolicyAnswer.model_validate(found.cluster.snapshots)
@@ -194,6 +200,7 @@ async def show_auto_create_policy(found: CssCluster) -> PolicyAnswer:
     response_class=Response,
     openapi_extra=body_of(PolicyBody),
 )
+@serves(Snapshots.configure)
 async def create_auto_create_policy(found: CssCluster) -> None:
     """Shardlift takes automatic snapshots while `shardlift serve` runs."""
     asked = css_parsed(PolicyBody, found.body)
@@ -206,6 +213,7 @@ async def create_auto_create_policy(found: CssCluster) -> None:
     response_class=Response,
     openapi_extra=body_of(SettingBody),
 )
+@serves(Snapshots.configure)
 async def update_snapshot_setting(found: CssCluster) -> None:
     """Turns the snapshot function on."""
     asked = css_parsed(SettingBody, found.body)
@@ -227,12 +235,14 @@ async def update_snapshot_setting(found: CssCluster) -> None:
     summary="StartAutoSetting: turning the snapshot function on",
     response_class=Response,
 )
+@serves(Snapshots.configure)
 async def start_auto_setting(found: CssCluster) -> None:
     """You need not call this: the first snapshot turns the function on as well."""
     await _configure(found, replace(found.cluster.snapshots, enabled=True))
 
 
 @router.delete("/index_snapshots", summary="StopSnapshot: turning the snapshot function off", response_class=Response)
+@serves(Snapshots.configure)
 async def stop_snapshot(found: CssCluster) -> None:
     """No more automatic snapshots are taken. Those that exist stay."""
     await _configure(found, replace(found.cluster.snapshots, enabled=False, automatic=False))
@@ -241,6 +251,7 @@ async def stop_snapshot(found: CssCluster) -> None:
 @router.get(
     "/vpcepservice/connections", summary="ShowVpcepConnection: always answers that the VPC endpoint service is off"
 )
+@serves(Right.READ)
 async def show_vpcep_connection(found: CssCluster) -> Response:
     """Terraform sends this request whenever it reads a cluster, and expects this error if there is no endpoint."""
     del found

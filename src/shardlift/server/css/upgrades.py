@@ -11,6 +11,7 @@ import structlog
 from fastapi import APIRouter, Depends, Path, Query, Request, Response
 from pydantic import Field
 
+from shardlift.access.rights import Right, serves
 from shardlift.errors import NotFoundError, RefusedError, UsageError
 from shardlift.model import Strategy, Task, TaskKind
 from shardlift.model.requests import UpgradeRequest
@@ -34,6 +35,7 @@ from shardlift.server.errors import (
     css_error,
 )
 from shardlift.server.names import UPGRADE_TYPES, Counted, Whole, is_name, is_uuid
+from shardlift.service.service import Service
 
 router = APIRouter(prefix="/v1.0/{project_id}", tags=["CSS"])
 
@@ -47,6 +49,7 @@ _log = structlog.get_logger(__name__)
     summary="UpgradeDetail: obtaining upgrade details",
     response_model=UpgradeDetailPage,
 )
+@serves(Right.READ)
 async def upgrade_detail(
     request: Request,
     cluster_id: Annotated[str, Path(description="ID of the cluster, a UUID.")],
@@ -80,6 +83,7 @@ async def upgrade_detail(
     "/clusters/{cluster_id}/target/{upgrade_type}/images",
     summary="ListImages: images that the cluster can be upgraded to",
 )
+@serves(Right.READ)
 async def list_images(
     request: Request,
     found: CssCluster,
@@ -103,6 +107,7 @@ async def list_images(
     response_class=Response,
     openapi_extra=body_of(schemas.UpgradeCoreBody),
 )
+@serves(Service.upgrade)
 async def upgrade_core(
     request: Request,
     found: CssCluster,
@@ -145,6 +150,7 @@ async def upgrade_core(
     response_class=Response,
     openapi_extra=body_of(schemas.RetryBody),
 )
+@serves(Service.retry)
 async def retry_upgrade_task(
     request: Request,
     found: CssCluster,

@@ -1,4 +1,4 @@
-"""Who may use a call of the native API, and whose clusters and tasks it sees."""
+"""The caller of the native API, and whose clusters and tasks they see."""
 
 # the path parameters are those of the dependencies, which ruff does not follow across modules
 
@@ -10,13 +10,13 @@ from typing import Annotated
 from fastapi import Depends, Path, Query, Request
 from pydantic import Field
 
-from shardlift.access.rights import Level
+from shardlift.access.rights import Level, Right, require
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.model import Task
-from shardlift.server.auth.callers import Caller, Located, authenticate
-from shardlift.server.errors import NOT_PERMITTED, ApiError
+from shardlift.server.auth.callers import Caller, Located, authenticate, permit_route
 from shardlift.server.names import Counted, Whole, is_name
 from shardlift.service.home.profile import default_project
+from shardlift.service.rights import permit_check
 
 ALL_PROJECTS = "*"
 
@@ -25,47 +25,24 @@ Limit = Annotated[Counted, Whole, Query(description="Items per page")]
 
 
 async def scoped(
+    request: Request,
     caller: Annotated[Caller, Depends(authenticate)],
     project: Annotated[
         str | None,
         Query(description="Project by id or name, `*` for all; the key's own by default. Others need an administrator"),
     ] = None,
 ) -> Caller:
-    """Return the caller with the scope of the request. 403 if it is not the caller's to choose."""
-    if project is None or (project and project == caller.project_id):  # the owner of the home has no project
-        return caller
-    if caller.level < Level.ADMINISTRATOR:  # before we look for it: the answer must not show which projects exist
-        raise _forbidden("only an administrator's key may name another project", "leave out `project`")
-    scope = None if project == ALL_PROJECTS else await caller.service.project_id(project)
-    return replace(caller, scope=scope)
+    """Return the caller with the scope of the request. 403 if they may not choose it, or not use this route."""
+    if project is not None and not (project and project == caller.project_id):  # the owner of the home has no project
+        require(Right.MANAGE_PROJECTS, "name another project")
+        caller = replace(caller, scope=None if project == ALL_PROJECTS else await caller.service.project_id(project))
+    permit_route(request)
+    return caller
 
 
 SignedIn = Annotated[Caller, Depends(scoped)]
 
 
-async def administrator(caller: SignedIn) -> Caller:
-    """Return the caller, or 403."""
-    if caller.level < Level.ADMINISTRATOR:
-        remedy = "use an administrator's key; `shardlift credentials` on the server's machine shows one"
-        raise _forbidden("only an administrator's key may do this", remedy)
-    return caller
-
-
-async def owner(caller: SignedIn) -> Caller:
-    """Return the caller, or 403. An owner may name programs, files and addresses for the server to use."""
-    require_owner(caller)
-    return caller
-
-
-def require_owner(caller: Caller) -> None:
-    """Raise the error 403 unless the caller owns the home."""
-    if caller.level < Level.OWNER:
-        remedy = "run the command on the server's machine, as the user that runs the server"
-        raise _forbidden("only the owner of the server's home may do this", remedy)
-
-
-Administrator = Annotated[Caller, Depends(administrator)]
-Owner = Annotated[Caller, Depends(owner)]
 ClusterRef = Annotated[str, Path(description="Id of the cluster, or its name")]
 
 
@@ -80,24 +57,11 @@ async def located(cluster: ClusterRef, caller: SignedIn) -> Located:
     raise NotFoundError("no such cluster", remedy="GET /api/v1/clusters lists yours")
 
 
-async def of_cluster(request: Request, cluster: ClusterRef, caller: SignedIn) -> Located:
-    """Return the caller's cluster. 403 if a viewer asks for a check that would work on its hosts."""
+async def checkable(cluster: ClusterRef, caller: SignedIn) -> Located:
+    """Return the caller's cluster, for a check. The 403 of the service comes before any 400 for the body."""
     found = await located(cluster, caller)
-    checks = caller.level is Level.VIEWER and request.method != "GET"
-    if checks and caller.service.backend.hosts(found.cluster).inspects:
-        message = f"this key may only look, and a check of {found.cluster.name} works on its hosts"
-        raise _forbidden(message, "use a key that was created without --viewer")
+    permit_check(caller.service.backend, found.cluster)
     return found
-
-
-async def administered(cluster: ClusterRef, caller: Administrator) -> Located:
-    """Return the cluster, for an administrator."""
-    return await located(cluster, caller)
-
-
-async def owned(cluster: ClusterRef, caller: Owner) -> Located:
-    """Return the cluster, for the owner of the home."""
-    return await located(cluster, caller)
 
 
 async def task_of_caller(task_id: Annotated[str, Path(description="Id of the task")], caller: SignedIn) -> Task:
@@ -111,9 +75,8 @@ async def task_of_caller(task_id: Annotated[str, Path(description="Id of the tas
     raise NotFoundError("no such task", remedy="GET /api/v1/clusters/{cluster}/tasks lists a cluster's")
 
 
-OfCluster = Annotated[Located, Depends(of_cluster)]
-AdministeredCluster = Annotated[Located, Depends(administered)]
-OwnedCluster = Annotated[Located, Depends(owned)]
+OfCluster = Annotated[Located, Depends(located)]
+ToCheck = Annotated[Located, Depends(checkable)]
 OfTask = Annotated[Task, Depends(task_of_caller)]
 
 
@@ -127,8 +90,3 @@ async def one_project(caller: Caller) -> str:
     if caller.level is Level.OWNER:
         return await default_project(caller.service)
     raise UsageError("the request names no project", field="project", remedy="add `?project=NAME` to the URL")
-
-
-def _forbidden(message: str, remedy: str) -> ApiError:
-    said = {"error": "not_permitted", "message": message, "remedy": remedy}
-    return ApiError(NOT_PERMITTED, f"{message[:1].upper()}{message[1:]}.", said)

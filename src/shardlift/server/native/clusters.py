@@ -9,6 +9,7 @@ from typing import Annotated
 from fastapi import APIRouter
 from pydantic import AliasPath, BaseModel, BeforeValidator, ConfigDict, Field
 
+from shardlift.access.rights import serves
 from shardlift.errors import UsageError
 from shardlift.model import USUAL_TYPES, HookKind, InstanceType, Leftovers, Simulation, Strategy, TrafficHook
 from shardlift.model.requests import CreateCluster, NodeGroup
@@ -16,9 +17,10 @@ from shardlift.model.values import listed, spelled
 from shardlift.model.values.numbers import duration, size
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
-from shardlift.server.native.access import AdministeredCluster, Administrator, OwnedCluster, one_project
+from shardlift.server.native.access import OfCluster, SignedIn, one_project
 from shardlift.server.native.operations import OperationDocument
 from shardlift.server.native.schemas import Document, ImageRef, TrafficHookDocument
+from shardlift.service.service import Service
 
 router = APIRouter(prefix="/api/v1/clusters", tags=["native"])
 
@@ -100,7 +102,8 @@ class HookAnswer(Document):
 
 
 @router.post("", summary="Creates a cluster", status_code=202, openapi_extra=body_of(CreateBody))
-async def create_cluster(caller: Administrator) -> OperationDocument:
+@serves(Service.begin_create)
+async def create_cluster(caller: SignedIn) -> OperationDocument:
     """Only for administrators. The operation ends when all nodes have joined and the cluster is green."""
     body = native_parsed(CreateBody, caller.body)
     groups = tuple(NodeGroup(instance_type, count) for instance_type, count in body.nodes.items())
@@ -111,13 +114,15 @@ async def create_cluster(caller: Administrator) -> OperationDocument:
 
 
 @router.delete("/{cluster}", summary="Deletes a cluster", status_code=202)
-async def delete_cluster(found: AdministeredCluster) -> OperationDocument:
+@serves(Service.begin_delete)
+async def delete_cluster(found: OfCluster) -> OperationDocument:
     """Only for administrators. Stops all nodes and removes their data. Refused while a task runs on the cluster."""
     return OperationDocument.model_validate(await found.service.begin_delete(found.cluster))
 
 
 @router.put("/{cluster}/hook", summary="Sets the traffic hook of a cluster", openapi_extra=body_of(HookBody))
-async def set_hook(found: OwnedCluster) -> HookAnswer:
+@serves(Service.set_hook)
+async def set_hook(found: OfCluster) -> HookAnswer:
     """Only for the owner of the home: the server runs this program, or calls this address."""
     body = native_parsed(HookBody, found.body)
     given = body.model_dump(exclude={"command"}) | {"headers": tuple(_header(one) for one in body.headers)}
@@ -126,7 +131,8 @@ async def set_hook(found: OwnedCluster) -> HookAnswer:
 
 
 @router.delete("/{cluster}/hook", summary="Removes the traffic hook of a cluster")
-async def remove_hook(found: OwnedCluster) -> HookAnswer:
+@serves(Service.set_hook)
+async def remove_hook(found: OfCluster) -> HookAnswer:
     """Only for the owner of the home. Clients are not led away any more."""
     return HookAnswer.model_validate(await found.service.set_hook(found.cluster.id, None))
 

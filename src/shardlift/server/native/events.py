@@ -18,6 +18,7 @@ from fastapi.sse import ServerSentEvent, format_sse_event
 from pydantic import BaseModel
 from starlette.responses import StreamingResponse
 
+from shardlift.access.rights import Right, serves
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.model import Task, TaskStatus
 from shardlift.server.auth.callers import Caller, Located
@@ -107,6 +108,7 @@ async def _task_and_revision(last_event_id: LastEvent = None) -> tuple[str, int]
     dependencies=[Depends(_slot)],
     responses=_STREAM,
 )
+@serves(Right.READ)
 async def task_events(caller: SignedIn, task: OfTask, seen: Annotated[int, Depends(_revision)]) -> EventStream:
     """Sends `step` for each changed sub-step, then `task` with the id, and `end` once the task is no longer RUNNING.
 
@@ -146,6 +148,7 @@ async def _task_events(caller: Caller, task: Task, seen: int) -> AsyncIterator[S
     dependencies=[Depends(_slot)],
     responses=_STREAM,
 )
+@serves(Right.READ)
 async def cluster_events(
     found: OfCluster, last: Annotated[tuple[str, int], Depends(_task_and_revision)]
 ) -> EventStream:

@@ -10,15 +10,18 @@ from typing import Annotated
 from fastapi import APIRouter, Path, Query
 from pydantic import AliasPath, BaseModel, BeforeValidator, ConfigDict, Field, field_validator
 
+from shardlift.access.rights import Right, serves
 from shardlift.model import Access, SshLogin, Strategy
 from shardlift.model.values import addresses
 from shardlift.releases.plain import host_release
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
-from shardlift.server.native.access import OfCluster, OwnedCluster, Owner, one_project
+from shardlift.server.native.access import OfCluster, SignedIn, one_project
 from shardlift.server.native.schemas import CheckAnswer, ClusterDocument, Document, ImageRef
 from shardlift.server.native.summaries import with_verdict
 from shardlift.service.clusters.existing import ExistingReport, check_existing, restart_under_way
+from shardlift.service.clusters.spare_hosts import SpareHosts
+from shardlift.service.service import Service
 from shardlift.summary.of_check import existing_verdict
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
@@ -187,7 +190,8 @@ class HostDocument(Document):
 
 
 @router.post("/checks", summary="Checks an existing cluster, by its URL", openapi_extra=body_of(ExistingBody))
-async def check_existing_cluster(caller: Owner) -> ExistingAnswer:
+@serves(check_existing)
+async def check_existing_cluster(caller: SignedIn) -> ExistingAnswer:
     """Only for the owner of the home, because the server connects to this URL. Changes and stores nothing."""
     body = native_parsed(ExistingBody, caller.body)
     backend = caller.service.backend
@@ -202,7 +206,8 @@ async def check_existing_cluster(caller: Owner) -> ExistingAnswer:
 
 
 @router.post("/adoptions", summary="Adopts an existing cluster", openapi_extra=body_of(AdoptBody))
-async def adopt_cluster(caller: Owner) -> AdoptedAnswer:
+@serves(Service.adopt)
+async def adopt_cluster(caller: SignedIn) -> AdoptedAnswer:
     """Only for the owner of the home, because the server connects to this URL. Reads an adopted cluster again."""
     body = native_parsed(AdoptBody, caller.body)
     adopted = await caller.service.adopt(await one_project(caller), body.name, body.access(), replaces=body.replace)
@@ -210,13 +215,15 @@ async def adopt_cluster(caller: Owner) -> AdoptedAnswer:
 
 
 @router.get("/clusters/{cluster}/hosts", summary="Inspects the hosts of an adopted cluster")
-async def inspect_hosts(found: OwnedCluster) -> dict[str, HostDocument]:
+@serves(Service.inspect)
+async def inspect_hosts(found: OfCluster) -> dict[str, HostDocument]:
     """Only for the owner of the home. By the name of each node. Changes nothing but the hosts' package indexes."""
     reports = await found.service.inspect(found.cluster)
     return {name: HostDocument.model_validate(report) for name, report in reports.items()}
 
 
 @router.get("/clusters/{cluster}/spare-hosts", summary="Hosts to which nodes of an adopted cluster may move")
+@serves(Right.READ)
 async def list_spare_hosts(found: OfCluster) -> dict[str, str]:
     """The zone of each host."""
     return dict(found.service.spare_hosts.of(found.cluster))
@@ -227,21 +234,24 @@ async def list_spare_hosts(found: OfCluster) -> dict[str, str]:
     summary="Registers a spare host",
     openapi_extra=body_of(SpareHostBody),
 )
-async def add_spare_host(found: OwnedCluster, host: Host) -> dict[str, str]:
+@serves(SpareHosts.add)
+async def add_spare_host(found: OfCluster, host: Host) -> dict[str, str]:
     """Only for the owner of the home. Returns all spare hosts of the cluster. Changes nothing on the host."""
     zone = native_parsed(SpareHostBody, found.body).zone
     return dict(await found.service.spare_hosts.add(found.cluster, host, zone))
 
 
 @router.delete("/clusters/{cluster}/spare-hosts/{host}", summary="Forgets a spare host")
-async def remove_spare_host(found: OwnedCluster, host: Host) -> dict[str, str]:
+@serves(SpareHosts.remove)
+async def remove_spare_host(found: OfCluster, host: Host) -> dict[str, str]:
     """Only for the owner of the home. Returns the others."""
     return dict(await found.service.spare_hosts.remove(found.cluster, host))
 
 
 @router.delete("/adoptions/{cluster}", summary="Forgets an adopted cluster")
+@serves(Service.forget)
 async def forget_cluster(
-    found: OwnedCluster,
+    found: OfCluster,
     force: Annotated[bool, Query(description="Also if Shardlift has not restored all settings yet")] = False,
 ) -> ClusterDocument:
     """Only for the owner of the home. The cluster goes on as it is. Refused while a task runs on it."""

@@ -8,14 +8,17 @@ from typing import Annotated
 from fastapi import APIRouter, Path
 from pydantic import BaseModel, ConfigDict, Field
 
+from shardlift.access.rights import Right, serves
 from shardlift.model import Image
 from shardlift.model.values.releases import release
 from shardlift.server.auth.callers import Caller
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
-from shardlift.server.native.access import Administrator, Owner, SignedIn
+from shardlift.server.native.access import SignedIn
 from shardlift.server.native.operations import OperationDocument
 from shardlift.server.native.schemas import ImageDocument
+from shardlift.service.home.images import ImageFiles
+from shardlift.service.service import Service
 
 router = APIRouter(prefix="/api/v1/images", tags=["native"])
 
@@ -57,6 +60,7 @@ class AddImageBody(BaseModel):
 
 
 @router.get("", summary="Engine images of the catalogue")
+@serves(Right.READ)
 async def list_images(caller: SignedIn) -> StoredImagePage:
     """All images, the most recommended first."""
     images = await _stored(caller, caller.service.backend.images())
@@ -64,26 +68,30 @@ async def list_images(caller: SignedIn) -> StoredImagePage:
 
 
 @router.get("/{image}", summary="An engine image")
+@serves(Right.READ)
 async def show_image(caller: SignedIn, image: ImageRef) -> StoredImageDocument:
     """404 if the catalogue does not have it."""
     return (await _stored(caller, [caller.service.backend.image(release(image))]))[0]
 
 
 @router.post("", summary="Adds an image to the catalogue", status_code=201, openapi_extra=body_of(AddImageBody))
-async def add_image(caller: Owner) -> StoredImageDocument:
+@serves(ImageFiles.add)
+async def add_image(caller: SignedIn) -> StoredImageDocument:
     """Only for the owner of the home: the server reads this file with its own rights, and engines run what it holds."""
     body = native_parsed(AddImageBody, caller.body)
     return (await _stored(caller, [await caller.service.image_files.add(body.file, body.description)]))[0]
 
 
 @router.post("/refresh", summary="Looks for new releases")
-async def refresh_images(caller: Administrator) -> NewReleases:
+@serves(ImageFiles.newer)
+async def refresh_images(caller: SignedIn) -> NewReleases:
     """Only for administrators. Asks the Maven repository, and changes nothing. 502 if it does not answer."""
     return NewReleases(releases=list(await caller.service.image_files.newer(caller.service.backend.images())))
 
 
 @router.post("/{image}/pull", summary="Fetches an image", status_code=202)
-async def pull_image(caller: Administrator, image: ImageRef) -> OperationDocument:
+@serves(Service.begin_pull)
+async def pull_image(caller: SignedIn, image: ImageRef) -> OperationDocument:
     """Only for administrators. The operation counts the bytes, verifies the digest and unpacks the engine."""
     return OperationDocument.model_validate(caller.service.begin_pull(release(image)))
 

@@ -10,11 +10,14 @@ from typing import Annotated
 from fastapi import APIRouter, Path, Query, Request, Response
 from pydantic import BaseModel, ConfigDict, Field
 
-from shardlift.access.keys import OVERLAP_DEFAULT_S
+from shardlift.access.agencies import Agencies
+from shardlift.access.audit import Audit
+from shardlift.access.keys import OVERLAP_DEFAULT_S, Keys
+from shardlift.access.rights import Right, serves
 from shardlift.server.auth.callers import Caller
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
-from shardlift.server.native.access import Administrator, Limit, SignedIn, Start, one_project
+from shardlift.server.native.access import Limit, SignedIn, Start, one_project
 from shardlift.server.native.projects import CredentialsDocument, shown_once
 from shardlift.server.native.schemas import Document
 
@@ -128,6 +131,7 @@ class AuditPage(Document):
 
 
 @router.get("/keys", summary="The project's keys, without secrets")
+@serves(Right.READ)
 async def list_keys(caller: SignedIn) -> KeyList:
     """Oldest first."""
     keys = await caller.service.keys.list(caller.scope)
@@ -135,7 +139,8 @@ async def list_keys(caller: SignedIn) -> KeyList:
 
 
 @router.post("/keys", summary="Makes a key", status_code=201, openapi_extra=body_of(KeyBody))
-async def create_key(request: Request, response: Response, caller: Administrator) -> CredentialsDocument:
+@serves(Keys.create)
+async def create_key(request: Request, response: Response, caller: SignedIn) -> CredentialsDocument:
     """Only for administrators. No later answer has the secrets."""
     body = native_parsed(KeyBody, caller.body)
     made = await caller.service.keys.create(await one_project(caller), **body.model_dump())
@@ -143,7 +148,8 @@ async def create_key(request: Request, response: Response, caller: Administrator
 
 
 @router.post("/keys/{ak}/rotate", summary="Gives a key a new secret and token", openapi_extra=body_of(RotateBody))
-async def rotate_key(request: Request, response: Response, caller: Administrator, ak: Ak) -> CredentialsDocument:
+@serves(Keys.rotate)
+async def rotate_key(request: Request, response: Response, caller: SignedIn, ak: Ak) -> CredentialsDocument:
     """Only for administrators. Secrets from before the last rotation end at once."""
     body = native_parsed(RotateBody, caller.body)
     made = await caller.service.keys.rotate(ak, body.overlap_s, caller.scope)
@@ -151,8 +157,9 @@ async def rotate_key(request: Request, response: Response, caller: Administrator
 
 
 @router.delete("/keys/{ak}", summary="Revokes a key")
+@serves(Keys.revoke)
 async def revoke_key(
-    caller: Administrator,
+    caller: SignedIn,
     ak: Ak,
     last: Annotated[bool, Query(description="Also if it is the last key of its project")] = False,
 ) -> KeyDocument:
@@ -161,13 +168,15 @@ async def revoke_key(
 
 
 @router.get("/agencies", summary="The project's agencies")
+@serves(Right.READ)
 async def list_agencies(caller: SignedIn) -> AgencyList:
     """By name."""
     return await _agencies(caller, await one_project(caller))
 
 
 @router.post("/agencies", summary="Makes an agency", status_code=201, openapi_extra=body_of(AgencyBody))
-async def create_agency(caller: Administrator) -> AgencyList:
+@serves(Agencies.create)
+async def create_agency(caller: SignedIn) -> AgencyList:
     """Only for administrators. From the first agency on, CSS requests must name one. Answers all of the project."""
     body = native_parsed(AgencyBody, caller.body)
     project_id = await one_project(caller)
@@ -176,9 +185,8 @@ async def create_agency(caller: Administrator) -> AgencyList:
 
 
 @router.delete("/agencies/{agency}", summary="Deletes an agency")
-async def delete_agency(
-    caller: Administrator, agency: Annotated[str, Path(description="Name of the agency")]
-) -> AgencyList:
+@serves(Agencies.delete)
+async def delete_agency(caller: SignedIn, agency: Annotated[str, Path(description="Name of the agency")]) -> AgencyList:
     """Only for administrators. Answers those that are left; without any, CSS requests may name any."""
     project_id = await one_project(caller)
     await caller.service.agencies.delete(project_id, agency)
@@ -186,6 +194,7 @@ async def delete_agency(
 
 
 @router.get("/audit", summary="Who requested which change in the project")
+@serves(Right.READ)
 async def list_audit(caller: SignedIn, start: Start = 1, limit: Limit = 100) -> AuditPage:
     """Accepted and refused changes and refused sign-ins, newest first."""
     page = await caller.service.audit.list(caller.scope, start=start, limit=limit)
@@ -193,7 +202,8 @@ async def list_audit(caller: SignedIn, start: Start = 1, limit: Limit = 100) -> 
 
 
 @router.get("/audit/verification", summary="Whether the audit log is unchanged")
-async def verify_audit(caller: Administrator) -> VerifiedDocument:
+@serves(Audit.verify)
+async def verify_audit(caller: SignedIn) -> VerifiedDocument:
     """Only for administrators. Compares all records of all projects with their digests."""
     return VerifiedDocument.model_validate(await caller.service.audit.verify())
 

@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
-from dataclasses import replace as changed
 from typing import Annotated, Literal
 
 from fastapi import APIRouter
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
 
+from shardlift.access.rights import serves
+from shardlift.model import Policy
 from shardlift.model.requests import MigrateRequest, Move, ReplaceRequest, RestartRequest
 from shardlift.model.values import spelled
 from shardlift.server.auth.callers import Located
 from shardlift.server.bodies import native_parsed
 from shardlift.server.css.schemas import Truth
 from shardlift.server.docs import body_of
-from shardlift.server.native.access import OfCluster, require_owner
-from shardlift.server.native.policies import asked_policy
+from shardlift.server.native.access import OfCluster
+from shardlift.server.native.policies import with_policy
 from shardlift.server.native.schemas import CheckAnswer, PolicyBody, TaskDocument
 from shardlift.server.native.summaries import with_verdict
+from shardlift.service.service import Service
 from shardlift.summary import summaries
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}", tags=["native"])
@@ -72,6 +74,7 @@ class RestartBody(BaseModel):
 
 
 @router.post("/migrate", summary="Starts a change of zones", status_code=202, openapi_extra=body_of(MigrateBody))
+@serves(Service.move)
 async def migrate(found: OfCluster) -> TaskDocument:
     """Answers after all checks, with the RUNNING task."""
     return await _begin(found, _migration(found))
@@ -80,6 +83,7 @@ async def migrate(found: OfCluster) -> TaskDocument:
 @router.post(
     "/replace", summary="Starts the replacement of a node", status_code=202, openapi_extra=body_of(ReplaceBody)
 )
+@serves(Service.move)
 async def replace(found: OfCluster) -> TaskDocument:
     """The new node has the id, name and address of the old one."""
     return await _begin(found, _replacement(found))
@@ -88,6 +92,7 @@ async def replace(found: OfCluster) -> TaskDocument:
 @router.post(
     "/restart", summary="Starts a restart of nodes one by one", status_code=202, openapi_extra=body_of(RestartBody)
 )
+@serves(Service.move)
 async def restart(found: OfCluster) -> TaskDocument:
     """Refused if a shard would lose its last started copy meanwhile."""
     return await _begin(found, _restart(found))
@@ -96,6 +101,7 @@ async def restart(found: OfCluster) -> TaskDocument:
 @router.post(
     "/migrate/checks", summary="All checks and the dry run of a change of zones", openapi_extra=body_of(MigrateBody)
 )
+@serves(Service.check_move)
 async def check_migrate(found: OfCluster) -> CheckAnswer:
     """Changes nothing."""
     return await _check(found, _migration(found))
@@ -104,12 +110,14 @@ async def check_migrate(found: OfCluster) -> CheckAnswer:
 @router.post(
     "/replace/checks", summary="All checks and the dry run of a replacement", openapi_extra=body_of(ReplaceBody)
 )
+@serves(Service.check_move)
 async def check_replace(found: OfCluster) -> CheckAnswer:
     """Changes nothing."""
     return await _check(found, _replacement(found))
 
 
 @router.post("/restart/checks", summary="All checks of a restart", openapi_extra=body_of(RestartBody))
+@serves(Service.check_move)
 async def check_restart(found: OfCluster) -> CheckAnswer:
     """Changes nothing."""
     return await _check(found, _restart(found))
@@ -117,26 +125,20 @@ async def check_restart(found: OfCluster) -> CheckAnswer:
 
 def _migration(found: Located) -> MigrateRequest:
     body = native_parsed(MigrateBody, found.body)
-    policy = asked_policy(found, body.policy, canary=False)
-    return MigrateRequest(
-        found.cluster.id, body.source, body.target, body.inst_type, backup_check=body.backup_check, policy=policy
-    )
+    request = MigrateRequest(found.cluster.id, body.source, body.target, body.inst_type, backup_check=body.backup_check)
+    return with_policy(found, request, body.policy)
 
 
 def _replacement(found: Located) -> ReplaceRequest:
     body = native_parsed(ReplaceBody, found.body)
-    if body.host and body.host not in found.service.spare_hosts.of(found.cluster):
-        require_owner(found)  # Shardlift logs in there
-    policy = asked_policy(found, body.policy, canary=False)
-    return ReplaceRequest(found.cluster.id, body.node, migrate_data=body.migrate_data, host=body.host, policy=policy)
+    request = ReplaceRequest(found.cluster.id, body.node, migrate_data=body.migrate_data, host=body.host)
+    return with_policy(found, request, body.policy)
 
 
 def _restart(found: Located) -> RestartRequest:
     body = native_parsed(RestartBody, found.body)
-    if body.script:
-        require_owner(found)
-    policy = changed(asked_policy(found, body.policy, canary=False), script=body.script, reboot=body.reboot)
-    return RestartRequest(found.cluster.id, body.by, body.value, policy)
+    request = RestartRequest(found.cluster.id, body.by, body.value, Policy(script=body.script, reboot=body.reboot))
+    return with_policy(found, request, body.policy)
 
 
 async def _begin(found: Located, request: Move) -> TaskDocument:

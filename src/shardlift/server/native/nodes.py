@@ -8,19 +8,22 @@ from typing import Annotated
 
 from fastapi import APIRouter, Path
 
+from shardlift.access.rights import Right, serves
 from shardlift.errors import NotFoundError, RefusedError
 from shardlift.model.cluster import present_name
 from shardlift.server.docs import body_of
 from shardlift.server.names import is_name
-from shardlift.server.native.access import Limit, OfCluster, OfTask, Start
+from shardlift.server.native.access import Limit, OfTask, Start, ToCheck
 from shardlift.server.native.schemas import PlanDocument, TaskNodeDocument, TaskNodePage, UpgradeBody
 from shardlift.server.native.tasks import upgrade_request
+from shardlift.service.service import Service
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 
 
 @router.post("/clusters/{cluster}/plan", summary="The plan of an upgrade", openapi_extra=body_of(UpgradeBody))
-async def plan(found: OfCluster) -> PlanDocument:
+@serves(Service.check)
+async def plan(found: ToCheck) -> PlanDocument:
     """Changes nothing. Refused with the findings if one blocks; `checks` shows more, and never refuses."""
     report = await found.service.check(upgrade_request(found))
     if report.plan is None:
@@ -32,12 +35,14 @@ async def plan(found: OfCluster) -> PlanDocument:
 
 
 @router.get("/tasks/{task_id}/plan", summary="The plan of a task")
+@serves(Right.READ)
 async def task_plan(task: OfTask) -> PlanDocument:
     """Shardlift makes it with the task, and never changes it."""
     return PlanDocument.model_validate(task.plan)
 
 
 @router.get("/tasks/{task_id}/nodes", summary="A task's nodes and their sub-steps")
+@serves(Right.READ)
 async def task_nodes(task: OfTask, start: Start = 1, limit: Limit = 10) -> TaskNodePage:
     """In plan order, each with its 13 sub-steps, their evidence and their progress."""
     names = task.total[start - 1 : start - 1 + limit]
@@ -45,6 +50,7 @@ async def task_nodes(task: OfTask, start: Start = 1, limit: Limit = 10) -> TaskN
 
 
 @router.get("/tasks/{task_id}/nodes/{node}", summary="One node of a task")
+@serves(Right.READ)
 async def task_node(task: OfTask, node: Annotated[str, Path(description="Name of the node")]) -> TaskNodeDocument:
     """With its 13 sub-steps, their evidence and their progress."""
     node = node if node in task.total else present_name(node)

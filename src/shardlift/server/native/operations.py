@@ -7,11 +7,13 @@ from typing import Annotated, Any, Literal
 from fastapi import APIRouter, Path, Query, Request
 from pydantic import BeforeValidator, Field
 
+from shardlift.access.rights import serves
 from shardlift.errors import ShardliftError
 from shardlift.server.names import Whole
-from shardlift.server.native.access import Administrator
+from shardlift.server.native.access import SignedIn
 from shardlift.server.native.schemas import Document, Moment
 from shardlift.server.waiting import unless_gone, waiting_of
+from shardlift.service.operations import Operations
 
 router = APIRouter(prefix="/api/v1/operations", tags=["native"])
 
@@ -41,9 +43,10 @@ class OperationDocument(Document):
 
 
 @router.get("/{operation_id}", summary="An operation, at once or at its end")
+@serves(Operations.show)
 async def show_operation(
     request: Request,
-    caller: Administrator,
+    caller: SignedIn,
     operation_id: Annotated[str, Path(description="Id of the operation")],
     wait_s: Annotated[
         Annotated[int, Field(ge=0, le=60)], Whole, Query(description="Wait so many seconds for its end")
@@ -59,8 +62,9 @@ async def show_operation(
 
 
 @router.delete("/{operation_id}", summary="Aborts an operation")
+@serves(Operations.abort)
 async def abort_operation(
-    caller: Administrator, operation_id: Annotated[str, Path(description="Id of the operation")]
+    caller: SignedIn, operation_id: Annotated[str, Path(description="Id of the operation")]
 ) -> OperationDocument:
     """Only for administrators. Answers once the operation has undone what it must. An ended one stays as it is."""
     return OperationDocument.model_validate(await caller.service.operations.abort(operation_id))

@@ -5,8 +5,8 @@ from __future__ import annotations
 from fastapi import APIRouter, Request
 from pydantic import BaseModel, ConfigDict, Field
 
-from shardlift.access.rights import Level
-from shardlift.access.sessions import OWNER, Person, Role, with_key
+from shardlift.access.rights import Level, serves
+from shardlift.access.sessions import OWNER, Person, Role, Sessions, with_key
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import SignedIn
@@ -30,6 +30,7 @@ class PageLink(BaseModel):
 
 
 @router.post("", summary="Makes a link that opens the page", status_code=201, openapi_extra=body_of(PageLinkBody))
+@serves(Sessions.link)
 async def make_page_link(request: Request, caller: SignedIn) -> PageLink:
     """The link has the rights of the key that asks for it. A shared link only lets people look."""
     body = native_parsed(PageLinkBody, caller.body)

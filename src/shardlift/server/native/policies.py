@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import TypeVar
 
-from shardlift.model import Policy
+from shardlift.model.requests import MigrateRequest, ReplaceRequest, RestartRequest, UpgradeRequest
 from shardlift.server.auth.callers import Located
-from shardlift.server.native.access import require_owner
 from shardlift.server.native.schemas import GatesBody, PolicyBody
+from shardlift.service.rights import permit_values
 from shardlift.service.tasks.policies import policy_of
 
+Asked = TypeVar("Asked", UpgradeRequest, MigrateRequest, ReplaceRequest, RestartRequest)
 
-def asked_policy(found: Located, asked: PolicyBody, *, canary: bool) -> Policy:
-    """Return the policy. `canary`: what counts if the request does not say. 403 unless the owner names a program."""
-    if asked.host_command:
-        require_owner(found)
-    policy = policy_of(canary if asked.canary is None else asked.canary, given_gates(asked.gates), asked.windows)
-    return replace(policy, by_hand=asked.by_hand, host_command=asked.host_command)
+
+def with_policy(found: Located, request: Asked, body: PolicyBody, *, canary: bool = False) -> Asked:
+    """Return the request with the policy of its body. `canary`: what counts if the body does not say."""
+    policy = replace(request.policy, by_hand=body.by_hand, host_command=body.host_command)
+    # The 403 of the service comes before the 400 for a gate or a window.
+    permit_values(found.service.spare_hosts, found.cluster, replace(request, policy=policy))
+    read = policy_of(canary if body.canary is None else body.canary, given_gates(body.gates), body.windows)
+    return replace(request, policy=replace(policy, canary=read.canary, gates=read.gates, windows=read.windows))
 
 
 def given_gates(body: GatesBody | None) -> dict[str, object]:

@@ -7,14 +7,16 @@ from dataclasses import replace
 from fastapi import APIRouter, Request, Response
 from pydantic import BaseModel, ConfigDict, Field
 
-from shardlift.access.rights import Level
+from shardlift.access.keys import Keys
+from shardlift.access.rights import Level, serves
 from shardlift.model.requests import Credentials
 from shardlift.server.auth.callers import Caller
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
-from shardlift.server.native.access import Administrator, Owner
+from shardlift.server.native.access import SignedIn
 from shardlift.server.native.schemas import Document
 from shardlift.service.home.profile import keep_profile
+from shardlift.service.service import Service
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 
@@ -79,21 +81,24 @@ async def shown_once(request: Request, response: Response, caller: Caller, made:
 
 
 @router.get("/projects", summary="All projects")
-async def list_projects(caller: Administrator) -> ProjectList:
+@serves(Service.projects)
+async def list_projects(caller: SignedIn) -> ProjectList:
     """Only for administrators."""
     found = await caller.service.projects()
     return ProjectList(total=len(found), projects=found)
 
 
 @router.post("/projects", summary="Makes a project with one key", status_code=201, openapi_extra=body_of(ProjectBody))
-async def create_project(request: Request, response: Response, caller: Administrator) -> CredentialsDocument:
+@serves(Service.create_project)
+async def create_project(request: Request, response: Response, caller: SignedIn) -> CredentialsDocument:
     """Only for administrators. The key is an ordinary one, of the new project."""
     body = native_parsed(ProjectBody, caller.body)
     return await shown_once(request, response, caller, await caller.service.create_project(body.name))
 
 
 @router.get("/masterkey", summary="The master key's file and ids")
-async def show_master_key(caller: Owner) -> MasterKeyDocument:
+@serves(Keys.check)
+async def show_master_key(caller: SignedIn) -> MasterKeyDocument:
     """Only for the owner of the home. Opens every secret once, and fails if one does not open."""
     keys = caller.service.keys
     secrets = await keys.check()
@@ -102,7 +107,8 @@ async def show_master_key(caller: Owner) -> MasterKeyDocument:
 
 
 @router.post("/masterkey/rotate", summary="Makes a new master key")
-async def rotate_master_key(caller: Owner) -> RotatedDocument:
+@serves(Keys.rotate_master)
+async def rotate_master_key(caller: SignedIn) -> RotatedDocument:
     """Only for the owner of the home. Encrypts every secret with the new key."""
     old, new, count = await caller.service.keys.rotate_master()
     file = str(caller.service.settings.master_key_path)

@@ -5,12 +5,14 @@ from __future__ import annotations
 from fastapi import APIRouter
 from pydantic import BaseModel, ConfigDict, Field
 
+from shardlift.access.rights import serves
 from shardlift.server.auth.callers import Located
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
-from shardlift.server.native.access import AdministeredCluster
+from shardlift.server.native.access import OfCluster
 from shardlift.server.native.operations import OperationDocument
 from shardlift.server.native.schemas import Document, FindingDocument, ImageRef
+from shardlift.service.tasks.reindexing import IndexRebuilder
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/reindex", tags=["native"])
 
@@ -41,14 +43,16 @@ class ReindexPlanDocument(Document):
 
 
 @router.post("/checks", summary="Lists the indices that an image cannot open", openapi_extra=body_of(ReindexBody))
-async def check_reindex(found: AdministeredCluster) -> ReindexPlanDocument:
+@serves(IndexRebuilder.begin)
+async def check_reindex(found: OfCluster) -> ReindexPlanDocument:
     """Only for administrators. Changes nothing."""
     image = found.service.backend.target(found.cluster, _image(found))
     return ReindexPlanDocument.model_validate(await found.service.rebuilder.plan(found.cluster, image))
 
 
 @router.post("", summary="Rebuilds these indices", status_code=202, openapi_extra=body_of(ReindexBody))
-async def begin_reindex(found: AdministeredCluster) -> OperationDocument:
+@serves(IndexRebuilder.begin)
+async def begin_reindex(found: OfCluster) -> OperationDocument:
     """Only for administrators. Deletes each old index once the new one has all its documents."""
     image = found.service.backend.target(found.cluster, _image(found))
     return OperationDocument.model_validate(await found.service.rebuilder.begin(found.cluster, image))

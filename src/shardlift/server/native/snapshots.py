@@ -7,11 +7,13 @@ from typing import Annotated
 from fastapi import APIRouter, Path
 from pydantic import BaseModel, ConfigDict, Field
 
+from shardlift.access.rights import Right, serves
 from shardlift.server.bodies import native_parsed
 from shardlift.server.css.schemas import CreateSnapshotBody
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster
 from shardlift.server.native.schemas import SnapshotDocument
+from shardlift.work.snapshots import Snapshots
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/snapshots", tags=["native"])
 
@@ -30,6 +32,7 @@ class SnapshotPage(BaseModel):
 
 
 @router.get("", summary="The cluster's snapshots")
+@serves(Right.READ)
 async def list_snapshots(found: OfCluster) -> SnapshotPage:
     """All snapshots in Shardlift's repository, newest first."""
     listed = await found.service.snapshots.list(found.cluster)
@@ -37,6 +40,7 @@ async def list_snapshots(found: OfCluster) -> SnapshotPage:
 
 
 @router.post("", summary="Takes a snapshot", status_code=202, openapi_extra=body_of(SnapshotBody))
+@serves(Snapshots.create)
 async def take_snapshot(found: OfCluster) -> SnapshotDocument:
     """Answers while the snapshot runs; the list shows when it has ended."""
     body = native_parsed(SnapshotBody, found.body)
@@ -47,6 +51,7 @@ async def take_snapshot(found: OfCluster) -> SnapshotDocument:
 
 
 @router.delete("/{snapshot}", summary="Deletes a snapshot")
+@serves(Snapshots.delete)
 async def remove_snapshot(
     found: OfCluster, snapshot: Annotated[str, Path(description="Id of the snapshot, or its name")]
 ) -> SnapshotPage:

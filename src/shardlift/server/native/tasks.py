@@ -9,6 +9,7 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Query, Request
 from pydantic import Field
 
+from shardlift.access.rights import Right, serves
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, ClusterStatus, Task, TaskKind
 from shardlift.model.requests import PolicyChange, UpgradeRequest
@@ -17,8 +18,8 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.errors import UNAUTHENTICATED, ApiError
 from shardlift.server.names import UPGRADE_TYPES, Whole
-from shardlift.server.native.access import Limit, OfCluster, OfTask, SignedIn, Start
-from shardlift.server.native.policies import asked_policy, given_gates
+from shardlift.server.native.access import Limit, OfCluster, OfTask, SignedIn, Start, ToCheck
+from shardlift.server.native.policies import given_gates, with_policy
 from shardlift.server.native.schemas import (
     ActionDocument,
     ActivityList,
@@ -50,6 +51,7 @@ Wait = Annotated[int, Field(ge=0, le=60)]
 
 
 @router.get("/clusters", summary="The project's clusters")
+@serves(Right.READ)
 async def list_clusters(
     caller: SignedIn,
     start: Start = 1,
@@ -70,6 +72,7 @@ async def list_clusters(
 
 
 @router.get("/clusters/{cluster}", summary="A cluster and the state of its nodes")
+@serves(Right.READ)
 async def show_cluster(
     found: OfCluster,
     states: Annotated[bool, Query(description="Whether to ask the nodes; false for a quick answer")] = True,
@@ -93,12 +96,14 @@ async def _with_states(service: Service, cluster: Cluster) -> ClusterDocument:
 
 
 @router.get("/clusters/{cluster}/activities", summary="What the hosts do for a request that has no answer yet")
+@serves(Right.READ)
 async def list_activities(found: OfCluster) -> ActivityList:
     """A check or an upgrade over SSH takes minutes. Only the server that has the request knows this."""
     return ActivityList.model_validate({"activities": found.service.activities.of(found.cluster.id)})
 
 
 @router.get("/clusters/{cluster}/targets", summary="Images that the cluster can be upgraded to")
+@serves(Right.READ)
 async def list_targets(
     found: OfCluster,
     upgrade_type: Annotated[
@@ -113,7 +118,8 @@ async def list_targets(
 @router.post(
     "/clusters/{cluster}/checks", summary="All checks and the dry run of an upgrade", openapi_extra=body_of(UpgradeBody)
 )
-async def check(found: OfCluster) -> CheckAnswer:
+@serves(Service.check)
+async def check(found: ToCheck) -> CheckAnswer:
     """Changes nothing. If a finding blocks, `plan` is null; each finding names its reason and remedy."""
     report = await found.service.check(upgrade_request(found))
     verdict = await summaries.of_upgrade_check(found.service, found.cluster, [report])
@@ -123,6 +129,7 @@ async def check(found: OfCluster) -> CheckAnswer:
 @router.post(
     "/clusters/{cluster}/runbook", summary="An upgrade as commands for an operator", openapi_extra=body_of(UpgradeBody)
 )
+@serves(Service.runbook)
 async def write_runbook(found: OfCluster) -> RunbookAnswer:
     """The same requests and commands, in the same order, that an upgrade runs. Changes nothing."""
     actions = await found.service.runbook(upgrade_request(found))
@@ -132,6 +139,7 @@ async def write_runbook(found: OfCluster) -> RunbookAnswer:
 @router.post(
     "/clusters/{cluster}/upgrade", summary="Starts an upgrade", status_code=202, openapi_extra=body_of(UpgradeBody)
 )
+@serves(Service.upgrade)
 async def upgrade(found: OfCluster) -> TaskDocument:
     """Answers after all checks, with the RUNNING task."""
     task = await found.service.upgrade(upgrade_request(found), found.scope)
@@ -139,6 +147,7 @@ async def upgrade(found: OfCluster) -> TaskDocument:
 
 
 @router.get("/clusters/{cluster}/tasks", summary="A cluster's tasks, newest first")
+@serves(Right.READ)
 async def list_tasks(
     found: OfCluster,
     start: Start = 1,
@@ -152,6 +161,7 @@ async def list_tasks(
 
 
 @router.get("/tasks/{task_id}", summary="A task, at once or at its next change")
+@serves(Right.READ)
 async def show_task(
     request: Request,
     caller: SignedIn,
@@ -186,30 +196,35 @@ async def show_task(
 
 
 @router.post("/tasks/{task_id}/retry", summary="Retries a failed task")
+@serves(Service.retry)
 async def retry(caller: SignedIn, task: OfTask) -> TaskDocument:
     """The task continues at the first sub-step that has not succeeded."""
     return _task(caller, await caller.service.retry(task.id, caller.scope))
 
 
 @router.post("/tasks/{task_id}/pause", summary="Pauses a task")
+@serves(Service.pause)
 async def pause(caller: SignedIn, task: OfTask) -> TaskDocument:
     """The task finishes the nodes that it has begun, then waits until someone resumes it."""
     return _task(caller, await caller.service.pause(task.id, caller.scope))
 
 
 @router.post("/tasks/{task_id}/resume", summary="Resumes a paused task")
+@serves(Service.resume)
 async def resume(caller: SignedIn, task: OfTask) -> TaskDocument:
     """Its maintenance windows and gates still count."""
     return _task(caller, await caller.service.resume(task.id, caller.scope))
 
 
 @router.post("/tasks/{task_id}/approve", summary="Approves a task's canary")
+@serves(Service.approve)
 async def approve(caller: SignedIn, task: OfTask) -> TaskDocument:
     """The canary takes shards, and the other nodes follow. You may approve it before it is back."""
     return _task(caller, await caller.service.approve(task.id, caller.scope))
 
 
 @router.patch("/tasks/{task_id}/policy", summary="Changes a task's policy", openapi_extra=body_of(PolicyChangeBody))
+@serves(Service.set_policy)
 async def change_policy(caller: SignedIn, task: OfTask) -> TaskDocument:
     """A RUNNING task follows it from the next node on, a FAILED task after its retry."""
     body = native_parsed(PolicyChangeBody, caller.body)
@@ -219,6 +234,7 @@ async def change_policy(caller: SignedIn, task: OfTask) -> TaskDocument:
 
 
 @router.post("/tasks/{task_id}/abort", summary="Ends a task")
+@serves(Service.abort)
 async def abort(caller: SignedIn, task: OfTask) -> TaskDocument:
     """The task ends at the next safe point. Shardlift restores all settings that it has changed."""
     return _task(caller, await caller.service.abort(task.id, caller.scope))
@@ -229,10 +245,10 @@ def upgrade_request(found: Located) -> UpgradeRequest:
 
 
 def upgrade_request_of(found: Located, body: UpgradeBody) -> UpgradeRequest:
-    policy = asked_policy(found, body.policy, canary=kind_of(found.cluster.driver).canary)
     upgrade_type = UPGRADE_TYPES[body.upgrade_type] if body.upgrade_type else None
     given = body.model_dump(include={"image", "strategy", "backup_check", "load_check", "batch_size", "rehearse"})
-    return UpgradeRequest(found.cluster.id, upgrade_type=upgrade_type, policy=policy, **given)
+    request = UpgradeRequest(found.cluster.id, upgrade_type=upgrade_type, **given)
+    return with_policy(found, request, body.policy, canary=kind_of(found.cluster.driver).canary)
 
 
 def _task(caller: Caller, task: Task) -> TaskDocument:

@@ -7,16 +7,18 @@ from typing import Annotated
 from fastapi import APIRouter
 from pydantic import Field
 
+from shardlift.access.rights import Right, serves
 from shardlift.model import UpgradePath
 from shardlift.model.requests import UpgradeRequest
 from shardlift.server.auth.callers import Located
 from shardlift.server.bodies import native_parsed
 from shardlift.server.css.schemas import Truth
 from shardlift.server.docs import body_of
-from shardlift.server.native.access import OfCluster
+from shardlift.server.native.access import OfCluster, ToCheck
 from shardlift.server.native.schemas import UpgradeBody, UpgradePathDocument, UpgradePathReportDocument
 from shardlift.server.native.summaries import with_verdict
 from shardlift.server.native.tasks import upgrade_request_of
+from shardlift.service.tasks.upgrade_paths import UpgradePaths
 from shardlift.summary import summaries
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/route", tags=["native"])
@@ -37,13 +39,15 @@ class UpgradePathBody(UpgradeBody):
 
 
 @router.get("", summary="The cluster's upgrade path")
+@serves(Right.READ)
 async def show_route(found: OfCluster) -> UpgradePathDocument:
     """The newest one, even if it has ended; 404 without one."""
     return await _answer(found, await found.service.upgrade_paths.newest(found.cluster))
 
 
 @router.post("/checks", summary="Finds and checks an upgrade path", openapi_extra=body_of(UpgradePathBody))
-async def check_route(found: OfCluster) -> UpgradePathReportDocument:
+@serves(UpgradePaths.plan)
+async def check_route(found: ToCheck) -> UpgradePathReportDocument:
     """Changes nothing. One hop if one is enough."""
     request, via, _ = _request(found)
     report = await found.service.upgrade_paths.plan(found.cluster, request, via)
@@ -52,6 +56,7 @@ async def check_route(found: OfCluster) -> UpgradePathReportDocument:
 
 
 @router.post("", summary="Begins an upgrade path", status_code=202, openapi_extra=body_of(UpgradePathBody))
+@serves(UpgradePaths.begin)
 async def begin_route(found: OfCluster) -> UpgradePathDocument:
     """Answers after all checks, while the task of the first hop is RUNNING. The other hops follow by themselves."""
     request, via, reindex = _request(found)
@@ -59,12 +64,14 @@ async def begin_route(found: OfCluster) -> UpgradePathDocument:
 
 
 @router.post("/resume", summary="Tries the next hop now")
+@serves(UpgradePaths.resume)
 async def resume_route(found: OfCluster) -> UpgradePathDocument:
     """Otherwise Shardlift tries again every half minute."""
     return await _answer(found, await found.service.upgrade_paths.resume(found.cluster))
 
 
 @router.post("/abort", summary="Ends an upgrade path")
+@serves(UpgradePaths.abort)
 async def abort_route(found: OfCluster) -> UpgradePathDocument:
     """Begins no further hop, and aborts the present task."""
     return await _answer(found, await found.service.upgrade_paths.abort(found.cluster))

@@ -60,11 +60,11 @@ async def _place(visit: Visit) -> AsyncIterator[None]:
 
 
 async def live_page(visit: Visitor, render: Render, events: str = "") -> Response:
-    """Return the page, or its events. `render` may only use the role and the project of the person."""
+    """Return the page, or its events. `render` may only use the rights and the project of the person."""
     renderings, path = cast("Renderings", visit.request.app.state.renderings), visit.request.scope["path"]
     query = f"?{visit.request.url.query}" if visit.request.url.query else ""
     address = f"{LIVE}{events or path.removeprefix(LIVE)}{query}"
-    key = f"{visit.person.project_id} {visit.person.role} {address}"
+    key = f"{visit.person.project_id} {visit.person.level} {address}"
     first = await renderings.get(key, render)
     if path.startswith(LIVE):
         return EventStream(renderings.stream(key, first, render, visit.token))

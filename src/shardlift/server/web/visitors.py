@@ -16,8 +16,8 @@ from fastapi import Depends, Request
 from starlette.responses import RedirectResponse, Response
 
 from shardlift.access.audit import current_act
-from shardlift.access.rights import identify
-from shardlift.access.sessions import Person, Role
+from shardlift.access.rights import Right, identify
+from shardlift.access.sessions import Person
 from shardlift.errors import NotPermittedError, ShardliftError, UsageError
 from shardlift.model import Cluster, Task
 from shardlift.server.auth.callers import limits_of, read_body
@@ -57,36 +57,24 @@ class Visitor:
     csrf: str
     form: Mapping[str, str]
 
-    def may(self, role: Role) -> bool:
-        return self.person.role >= role
+    def may(self, right: Right) -> bool:
+        """Return whether the page shall offer what needs this right."""
+        return self.person.level.has(right)
 
     @property
     def token(self) -> str:
         """Return the secret of the session."""
         return self.request.cookies[cookie_name(self.request)]
 
-    def require(self, role: Role) -> None:
-        if self.may(role):
-            return
-        if self.person.role is Role.VIEWER:
-            raise ForbiddenError(
-                f"{self.person.name} may only look here",
-                remedy="ask an administrator for the role operator, or sign in with a key that may do more",
-            )
-        raise ForbiddenError(
-            f"only {'the owner of the home' if role is Role.OWNER else 'an administrator'} may do this",
-            remedy="run `shardlift open` on the machine of the server, as the user who runs it",
-        )
-
     @property
     def acts(self) -> bool:
         """Return whether the person may do more than look."""
-        return self.may(Role.OPERATOR)
+        return self.may(Right.RUN_TASKS)
 
     @property
     def shares(self) -> bool:
         """Return whether the person may share links. A viewer's key may, but no guest passes a link on."""
-        return self.acts or bool(self.person.key and not self.person.is_guest)
+        return self.may(Right.SHARE)
 
     async def cluster(self, ref: str) -> Cluster:
         """Return a cluster that the person may see. Raises NotFoundError."""

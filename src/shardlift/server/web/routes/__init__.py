@@ -1,8 +1,14 @@
 """The routes of the page. Each answer is complete HTML, and each button is a plain form."""
 
-from fastapi import APIRouter
-from starlette.responses import HTMLResponse
+from collections.abc import Awaitable, Callable
+from functools import wraps
 
+from fastapi import APIRouter
+from fastapi.routing import APIRoute
+from starlette.responses import HTMLResponse, Response
+
+from shardlift.access.rights import require, right_of
+from shardlift.errors import NotPermittedError
 from shardlift.server.web.routes import (
     adding,
     clusters,
@@ -16,11 +22,36 @@ from shardlift.server.web.routes import (
     tasks,
     upgrades,
 )
+from shardlift.server.web.visitors import ForbiddenError
 
 PARTS = tuple(
     one.router
     for one in (entry, sharing, overview, adding, groups, clusters, upgrades, node_work, tasks, jobs, records)
 )
-router = APIRouter(include_in_schema=False, default_response_class=HTMLResponse)
-for _part in PARTS:
-    router.include_router(_part)
+
+
+def _permitted(route: Callable[..., Awaitable[Response]]) -> Callable[..., Awaitable[Response]]:
+    """Return the route for those who may send the request that it `serves`. Each refusal is a page."""
+
+    @wraps(route)
+    async def permitted(**values: object) -> Response:
+        try:
+            require(right_of(route))
+            return await route(**values)
+        except NotPermittedError as error:
+            raise ForbiddenError(error.message, remedy=error.remedy) from None
+
+    return permitted
+
+
+def joined(*parts: APIRouter) -> APIRouter:
+    """Return one router with the routes of these, each only for those who may use it."""
+    whole = APIRouter(include_in_schema=False, default_response_class=HTMLResponse)
+    for one in (route for part in parts for route in part.routes):
+        assert isinstance(one, APIRoute)
+        route = _permitted(one.endpoint)
+        whole.add_api_route(one.path, route, methods=one.methods, name=one.name, dependencies=one.dependencies)
+    return whole
+
+
+router = joined(*PARTS)

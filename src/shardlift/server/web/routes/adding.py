@@ -13,7 +13,7 @@ from typing import Any, TypeVar, cast
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
 
-from shardlift.access.sessions import Role
+from shardlift.access.rights import Right, serves
 from shardlift.engine.roles import role_of
 from shardlift.errors import ShardliftError, UsageError, wrong_value
 from shardlift.model import Access, EngineKind, InstanceType, Simulation, SshLogin, Strategy
@@ -27,6 +27,7 @@ from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.clusters.adoption import OtherClusterError
 from shardlift.service.clusters.existing import check_existing, cluster_of
 from shardlift.service.home.profile import default_project
+from shardlift.service.service import Service
 from shardlift.summary import of_check, standings
 from shardlift.summary.data import State, Summary
 from shardlift.summary.wording import joined, release, text
@@ -48,7 +49,7 @@ _TRIAL_IMAGE, _TRIAL_NODES = "opensearch:2.19.4", 6
 def first_visit(visit: Visitor, form: Form | None = None, **more: Any) -> HTMLResponse:
     form = form or Form({})
     roles = {engine: json.dumps(role_of(engine, upgrades=True), indent=1) for engine in EngineKind}
-    rights = {"is_owner": visit.may(Role.OWNER), "is_administrator": visit.may(Role.ADMINISTRATOR)}
+    rights = {"is_owner": visit.may(Right.ADOPT), "is_administrator": visit.may(Right.CREATE_CLUSTERS)}
     part = shown(
         "add.html",
         form=form,
@@ -60,13 +61,13 @@ def first_visit(visit: Visitor, form: Form | None = None, **more: Any) -> HTMLRe
 
 
 @router.get("/add")
+@serves(Right.SEE)
 async def ask_for_cluster(visit: Visit, name: str = "") -> HTMLResponse:
     return first_visit(visit, Form({"name": name}))
 
 
 def _form(visit: Visitor) -> Form:
     """Return the form. No page has its secrets: between a check and the adoption, this server remembers them."""
-    visit.require(Role.OWNER)  # the server connects to this address, and logs in with its own SSH keys
     drafts = cast("Cache[str, dict[str, str]]", visit.request.app.state.drafts)
     kept = drafts.get(visit.csrf) or {}
     same = all(kept.get(name) == visit.form.get(name) for name in ("url", "user"))
@@ -112,6 +113,7 @@ def _parsed(form: Form, name: str, parse: Callable[[str], T]) -> T | None:
 
 
 @router.post("/add/checks")
+@serves(check_existing)
 async def check_by_url(visit: Visit) -> HTMLResponse:
     """Say whether the cluster can go to its newest release. This only reads, and stores nothing."""
     from shardlift.engine.rest import enter  # noqa: PLC0415  (slow to import)
@@ -149,6 +151,7 @@ async def check_by_url(visit: Visit) -> HTMLResponse:
 
 
 @router.post("/add")
+@serves(Service.adopt)
 async def adopt(visit: Visit) -> Response:
     form, service = _form(visit), visit.service
     try:
@@ -174,9 +177,9 @@ async def _project(visit: Visitor) -> str:
 
 
 @router.post("/simulation")
+@serves(Service.begin_create)
 async def begin_simulation(visit: Visit) -> Response:
     """Create a simulated cluster, and lead to the plan of its upgrade."""
-    visit.require(Role.ADMINISTRATOR)
     service, project_id = visit.service, await _project(visit)
     taken = {one.name for one in (await service.clusters(project_id)).items}
     name = next(one for at in itertools.count(1) if (one := f"trial-{at}".removesuffix("-1")) not in taken)

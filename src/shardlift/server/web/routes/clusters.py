@@ -8,7 +8,8 @@ from urllib.parse import urlencode
 from fastapi import APIRouter, HTTPException
 from starlette.responses import HTMLResponse, Response
 
-from shardlift.access.sessions import Role
+from shardlift.access.audit import note
+from shardlift.access.rights import Right, require, serves
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, Snapshot
@@ -20,12 +21,16 @@ from shardlift.server.web.routes.tasks import choices_page, work_values
 from shardlift.server.web.views.buttons import Button
 from shardlift.server.web.views.cluster import node_rows
 from shardlift.server.web.visitors import Visit, Visitor, done
+from shardlift.service.clusters.repairs import Repairs
 from shardlift.service.operations import Progress
+from shardlift.service.rights import right_to_remove
+from shardlift.service.tasks.upgrade_paths import UpgradePaths
 from shardlift.summary import standings, summaries
 from shardlift.summary.facts import last_snapshot
 from shardlift.summary.phase import Phase
 from shardlift.summary.wording import NOUNS
 from shardlift.watching.monitor import FRESH_S
+from shardlift.work.snapshots import Snapshots
 
 router = APIRouter()
 
@@ -34,6 +39,7 @@ _JOIN_S, _JOIN_PAUSE_S = 300.0, 1.0
 
 
 @live_route(router, "/clusters/{name}")
+@serves(Right.SEE)
 async def show_cluster(visit: Visit, name: str) -> Response:
     service = visit.service
 
@@ -43,7 +49,7 @@ async def show_cluster(visit: Visit, name: str) -> Response:
         values = await work_values(service, standing)
         saved, links = last_snapshot(survey.saved if survey else None, standing.now), []
         summary = await summaries.of_cluster(
-            service, standing, saved, may_act=visit.acts, may_rebuild=visit.may(Role.ADMINISTRATOR)
+            service, standing, saved, may_act=visit.acts, may_rebuild=visit.may(Right.REBUILD_INDICES)
         )
         if (
             task is not None
@@ -55,7 +61,11 @@ async def show_cluster(visit: Visit, name: str) -> Response:
             summary, values["choices"] = replace(summary, actions=(), steps=(), log=(), commands=(), error=""), ()
         tasks = (await service.tasks(cluster.id, limit=_TASKS_SHOWN)).items
         past = [(one, standings.image_of(service, cluster, one.image_id)) for one in tasks]
-        rights = {"may_act": visit.acts, "may_remove": visit.may(_removing(cluster)), "is_owner": visit.may(Role.OWNER)}
+        rights = {
+            "may_act": visit.acts,
+            "may_remove": visit.may(right_to_remove(cluster)),
+            "is_owner": visit.may(Right.ADOPT),
+        }
         rows, created = node_rows(standing, survey), kind_of(cluster.driver).created
         return shown(
             "cluster.html", **values, **rights, summary=summary, links=links, rows=rows, past=past, created=created
@@ -64,15 +74,11 @@ async def show_cluster(visit: Visit, name: str) -> Response:
     return await live_page(visit, render)
 
 
-async def _acting(visit: Visitor, name: str) -> Cluster:
-    visit.require(Role.OPERATOR)
-    return await visit.cluster(name)
-
-
 @router.post("/clusters/{name}/start")
+@serves(Repairs.start_nodes)
 async def start_nodes(visit: Visit, name: str, node: str = "") -> Response:
     """Start this node, or all that do not run, and wait until they are in the cluster."""
-    cluster, service = await _acting(visit, name), visit.service
+    cluster, service = await visit.cluster(name), visit.service
     names = [node] if node else [one.name for one in cluster.nodes]
     await service.repairs.start_nodes(cluster, names)
 
@@ -92,21 +98,24 @@ async def start_nodes(visit: Visit, name: str, node: str = "") -> Response:
 
 
 @router.post("/clusters/{name}/allocation")
+@serves(Repairs.allow_allocation)
 async def allow_allocation(visit: Visit, name: str, image: str = "") -> Response:
-    cluster = await _acting(visit, name)
+    cluster = await visit.cluster(name)
     await visit.service.repairs.allow_allocation(cluster)
     return done(visit, f"/clusters/{cluster.id}" + (f"/upgrade?{urlencode({'image': image})}" if image else ""))
 
 
 @router.get("/clusters/{name}/more")
+@serves(Right.OPEN_PAGE)
 async def show_choices_of_path(visit: Visit, name: str) -> HTMLResponse:
-    cluster = await _acting(visit, name)
+    cluster = await visit.cluster(name)
     return choices_page(visit, await standings.of_cluster(visit.service, cluster), Form({}), f"/clusters/{cluster.id}")
 
 
 @router.post("/clusters/{name}/path/{action}")
+@serves(UpgradePaths.resume)
 async def act_on_path(visit: Visit, name: str, action: str) -> Response:
-    cluster, paths, form = await _acting(visit, name), visit.service.upgrade_paths, Form(visit.form)
+    cluster, paths, form = await visit.cluster(name), visit.service.upgrade_paths, Form(visit.form)
     here = f"/clusters/{cluster.id}"
     changes = {"rebuild": paths.allow_rebuilds, "resume": paths.resume, "abort": paths.abort}
     if action not in changes:
@@ -117,13 +126,16 @@ async def act_on_path(visit: Visit, name: str, action: str) -> Response:
     except UsageError as error:
         form.refuse(visit, error, "confirm")
         return choices_page(visit, await standings.of_cluster(visit.service, cluster), form, here)
+    if action == "rebuild":  # also the record of a refusal names the request
+        note("route.reindex", project_id=cluster.project_id, cluster_id=cluster.id)
     await changes[action](cluster)
     return done(visit, here)
 
 
 @live_route(router, "/clusters/{name}/snapshots")
+@serves(Right.OPEN_PAGE)
 async def show_snapshots(visit: Visit, name: str) -> Response:
-    cluster = await _acting(visit, name)
+    cluster = await visit.cluster(name)
     return await live_page(visit, lambda: _snapshots(visit, cluster, Form({})))
 
 
@@ -141,8 +153,9 @@ async def _snapshots(visit: Visitor, cluster: Cluster, form: Form) -> Shown:
 
 
 @router.post("/clusters/{name}/snapshots")
+@serves(Snapshots.create)
 async def take_snapshot(visit: Visit, name: str) -> Response:
-    cluster, form = await _acting(visit, name), Form(visit.form)
+    cluster, form = await visit.cluster(name), Form(visit.form)
     called = form["name"] or f"snapshot-{visit.service.clock.now():%Y%m%d-%H%M%S}"
     try:
         await visit.service.snapshots.create(cluster, called, indices=form["indices"])
@@ -153,8 +166,9 @@ async def take_snapshot(visit: Visit, name: str) -> Response:
 
 
 @router.get("/clusters/{name}/rebuild")
+@serves(Right.OPEN_PAGE)
 async def plan_rebuilds(visit: Visit, name: str, image: str = "") -> HTMLResponse:
-    cluster, service, plan = await _acting(visit, name), visit.service, None
+    cluster, service, plan = await visit.cluster(name), visit.service, None
     offered = standings.releases_for(service, cluster)
     form = Form({"image": image or (offered[0][0].reference if offered else "")})
     try:
@@ -163,15 +177,19 @@ async def plan_rebuilds(visit: Visit, name: str, image: str = "") -> HTMLRespons
             form.values, plan = {"image": target.reference}, await service.rebuilder.plan(cluster, target)
     except ShardliftError as error:
         form.refuse(visit, error, "image")
-    may_rebuild = visit.may(Role.ADMINISTRATOR)
+    may_rebuild = visit.may(Right.REBUILD_INDICES)
     part = shown("rebuild.html", cluster=cluster, form=form, releases=offered, plan=plan, may_rebuild=may_rebuild)
     return page(visit, part, status=form.status)
 
 
 @router.post("/clusters/{name}/rebuild")
+@serves(Right.OPEN_PAGE)  # operators see the form; the service refuses them
 async def rebuild(visit: Visit, name: str, image: str = "") -> Response:
-    cluster, then = await _acting(visit, name), urlencode({"image": image})
-    operation = await visit.service.rebuilder.begin(cluster, visit.service.backend.target(cluster, image))
+    cluster, then = await visit.cluster(name), urlencode({"image": image})
+    target = visit.service.backend.target(cluster, image)
+    # Also the record of a refusal names the request.
+    note("cluster.reindex", project_id=cluster.project_id, cluster_id=cluster.id, subject=target.reference)
+    operation = await visit.service.rebuilder.begin(cluster, target)
     here = f"/clusters/{cluster.id}"
     job = Job(
         f"{cluster.name} rebuilds its old indices",
@@ -182,22 +200,19 @@ async def rebuild(visit: Visit, name: str, image: str = "") -> Response:
     return await follow(visit, operation, job)
 
 
-def _removing(cluster: Cluster) -> Role:
-    """Return who may remove the cluster, as in the API."""
-    return Role.ADMINISTRATOR if kind_of(cluster.driver).created else Role.OWNER
-
-
 @router.get("/clusters/{name}/remove")
+@serves(Right.SEE)
 async def ask_to_remove(visit: Visit, name: str) -> HTMLResponse:
     cluster = await visit.cluster(name)
-    visit.require(_removing(cluster))
+    require(right_to_remove(cluster))
     return page(visit, shown("remove.html", cluster=cluster, created=kind_of(cluster.driver).created, form=Form({})))
 
 
 @router.post("/clusters/{name}/remove")
+@serves(Right.SEE)  # the cluster decides which request it is
 async def remove(visit: Visit, name: str) -> Response:
     cluster, form = await visit.cluster(name), Form(visit.form)
-    visit.require(_removing(cluster))
+    require(right_to_remove(cluster))
     created = kind_of(cluster.driver).created
     try:
         form.require_name(cluster.name)

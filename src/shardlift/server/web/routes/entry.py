@@ -9,8 +9,8 @@ from urllib.parse import urlencode
 from fastapi import APIRouter, HTTPException, Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
-from shardlift.access.rights import identify
-from shardlift.access.sessions import Person, Role, with_key
+from shardlift.access.rights import Right, identify, serves
+from shardlift.access.sessions import Person, Role, Sessions, with_key
 from shardlift.server.auth.callers import key_of_token, level_of
 from shardlift.server.auth.limits import ThrottledError
 from shardlift.server.errors import ApiError
@@ -35,6 +35,7 @@ _YEAR_S = 365 * 86_400
 
 
 @router.get("/assets/{name}")
+@serves(Right.SIGN_IN)
 async def show_asset(name: str) -> Response:
     if name not in ASSETS:
         raise HTTPException(404)
@@ -42,6 +43,7 @@ async def show_asset(name: str) -> Response:
 
 
 @router.get("/icons/{state}.svg")
+@serves(Right.SIGN_IN)
 async def show_icon(state: str) -> Response:
     if state not in set(State):
         raise HTTPException(404)
@@ -49,6 +51,7 @@ async def show_icon(state: str) -> Response:
 
 
 @router.get("/sign-in")
+@serves(Right.SIGN_IN)
 async def ask_to_sign_in(request: Request, next: str = "/") -> HTMLResponse:  # noqa: A002  (the name in the URL)
     require_host(request)
     return _sign_in_page(request, next)
@@ -74,6 +77,7 @@ def _proof(request: Request) -> str:
 
 
 @router.post("/sign-in")
+@serves(Right.SIGN_IN)
 async def sign_in(request: Request) -> Response:
     """Sign in with the token of an access key. The session ends with the key."""
     require_host(request)
@@ -115,6 +119,7 @@ def _must_ask(present: Person, coming: Person) -> bool:
 
 
 @router.get("/enter/{link}")
+@serves(Sessions.open)
 async def enter(request: Request, link: str, next: str = "/") -> Response:  # noqa: A002
     """Sign in by a link of `shardlift open`, or by a shared one. It asks before it replaces another sign-in."""
     require_host(request)
@@ -126,6 +131,7 @@ async def enter(request: Request, link: str, next: str = "/") -> Response:  # no
 
 
 @router.post("/enter/{link}")
+@serves(Sessions.end)
 async def change_person(visit: Visit, link: str, next: str = "/") -> Response:  # noqa: A002
     return await _entered(visit.request, link, next)
 
@@ -137,18 +143,21 @@ async def _entered(request: Request, link: str, there: str) -> Response:
 
 
 @router.get("/sign-in/provider")
+@serves(Right.SIGN_IN)
 async def go_to_provider(request: Request) -> Response:
     require_host(request)
     return await provider.begin(request)
 
 
 @router.get("/sign-in/return")
+@serves(Right.SIGN_IN)
 async def return_from_provider(request: Request) -> Response:
     require_host(request)
     return await provider.finish(request)
 
 
 @router.post("/sign-out")
+@serves(Sessions.end)
 async def sign_out(visit: Visit) -> Response:
     await visit.service.sessions.end(visit.token)
     answer = RedirectResponse("/sign-in", 303)

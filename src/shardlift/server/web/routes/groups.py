@@ -9,7 +9,7 @@ from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
 
 from shardlift.access.audit import ACCEPTED, current_act
-from shardlift.access.sessions import Role
+from shardlift.access.rights import Right, serves
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, Image
@@ -19,7 +19,8 @@ from shardlift.server.web.routes.jobs import Job, follow, job_of
 from shardlift.server.web.routes.upgrades import FIELDS, checked, form_of, request_of
 from shardlift.server.web.views.history import LIMITS
 from shardlift.server.web.visitors import Visit, Visitor, done
-from shardlift.service.operations import Progress
+from shardlift.service.operations import Operations, Progress
+from shardlift.service.tasks.upgrade_paths import UpgradePaths
 from shardlift.summary.of_check import Found, sorted_out
 
 router = APIRouter()
@@ -54,8 +55,8 @@ async def _ticked(visit: Visitor) -> list[Cluster]:
 
 
 @router.post("/groups/checks")
+@serves(Operations.begin)
 async def check_group(visit: Visit) -> Response:
-    visit.require(Role.OPERATOR)
     service, clusters, turns = visit.service, await _ticked(visit), asyncio.Semaphore(_AT_ONCE)
     result = GroupCheck(service.backend.target(clusters[0], visit.form.get("image", "")))
 
@@ -98,11 +99,13 @@ def _page(visit: Visitor, operation_id: str, form: Form | None) -> HTMLResponse:
 
 
 @router.get("/groups/{operation_id}")
+@serves(Right.OPEN_PAGE)
 async def show_group(visit: Visit, operation_id: str) -> HTMLResponse:
     return _page(visit, operation_id, None)
 
 
 @router.post("/groups/{operation_id}")
+@serves(UpgradePaths.queue)
 async def begin_group(visit: Visit, operation_id: str) -> Response:
     """Let the ticked clusters begin one after the other, by their names."""
     result, form = _result(visit, operation_id), Form(visit.form)

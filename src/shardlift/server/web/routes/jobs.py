@@ -13,13 +13,13 @@ from fastapi import APIRouter
 from starlette.responses import Response
 
 from shardlift.access.audit import ACCEPTED, current_act, note
-from shardlift.access.sessions import Role
+from shardlift.access.rights import serves
 from shardlift.errors import NotFoundError, RefusedError
 from shardlift.model import Cluster, Task
 from shardlift.server.web.live import live_page, live_route
 from shardlift.server.web.render import Shown, shown
 from shardlift.server.web.visitors import Visit, Visitor, done
-from shardlift.service.operations import Operation, OperationStatus, Progress
+from shardlift.service.operations import Operation, Operations, OperationStatus, Progress
 from shardlift.system.cache import Cache
 
 router = APIRouter()
@@ -40,9 +40,9 @@ class Job:
 
 
 async def follow(visit: Visitor, operation: Operation, job: Job) -> Response:
-    """Summary to the page of the job, or at once to its result."""
+    """Lead to the page of the job, or at once to its result."""
     _jobs(visit).put(operation.id, replace(job, project_id=visit.person.project_id))
-    operation = await visit.service.operations.show(operation.id, _QUICK_S)
+    operation = await visit.service.operations.show_own(operation.id, _QUICK_S)
     return done(visit, job.then(operation) if operation.status is OperationStatus.SUCCESS else f"/jobs/{operation.id}")
 
 
@@ -65,7 +65,6 @@ async def start_task(visit: Visitor, cluster: Cluster, back: str, start: Callabl
 
 def job_of(visit: Visitor, operation_id: str) -> Job:
     """Return a job that the person may see. Raises NotFoundError."""
-    visit.require(Role.OPERATOR)
     job = _jobs(visit).get(operation_id)
     if job is None or visit.person.project_id not in {None, job.project_id}:
         raise NotFoundError(
@@ -79,11 +78,12 @@ def _jobs(visit: Visitor) -> Cache[str, Job]:
 
 
 @live_route(router, "/jobs/{operation_id}")
+@serves(Operations.show_own)
 async def show_job(visit: Visit, operation_id: str) -> Response:
     job, service = job_of(visit, operation_id), visit.service
 
     async def render() -> Shown:
-        operation = await service.operations.show(operation_id)
+        operation = await service.operations.show_own(operation_id)
         findings = operation.error.findings if isinstance(operation.error, RefusedError) else ()
         activities = service.activities.of(job.cluster_id)
         part = shown(
@@ -95,8 +95,9 @@ async def show_job(visit: Visit, operation_id: str) -> Response:
 
 
 @router.post("/jobs/{operation_id}/abort")
+@serves(Operations.abort_own)
 async def abort_job(visit: Visit, operation_id: str) -> Response:
     job = job_of(visit, operation_id)
     note("operation.abort", cluster_id=job.cluster_id)
-    await visit.service.operations.abort(operation_id)
+    await visit.service.operations.abort_own(operation_id)
     return done(visit, f"/jobs/{operation_id}")

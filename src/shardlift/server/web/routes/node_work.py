@@ -10,7 +10,7 @@ from typing import Any
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
 
-from shardlift.access.sessions import Role
+from shardlift.access.rights import Right, serves
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.protocol import Driver, Machines, Provisioner
 from shardlift.model import Cluster
@@ -21,6 +21,8 @@ from shardlift.server.web.render import page, shown
 from shardlift.server.web.routes.jobs import start_task
 from shardlift.server.web.views.nodes import planned
 from shardlift.server.web.visitors import Visit, Visitor
+from shardlift.service.rights import permit_values
+from shardlift.service.service import Service
 from shardlift.summary import of_check, standings, summaries
 
 router = APIRouter()
@@ -42,8 +44,6 @@ def _request(visit: Visitor, cluster: Cluster, kind: Kind, form: Form) -> Move:
         return RestartRequest(cluster.id, "node" if form["node"] else "role", form["node"] or "all", policy)
     if kind is Kind.MOVE:
         return MigrateRequest(cluster.id, form["zone"], form["target"], policy=policy)
-    if form["host"] and form["host"] not in visit.service.spare_hosts.of(cluster):
-        visit.require(Role.OWNER)  # Shardlift logs in there
     return ReplaceRequest(cluster.id, form["node"], form["dead"] != "yes", host=form["host"], policy=policy)
 
 
@@ -78,23 +78,24 @@ async def _page(visit: Visitor, cluster: Cluster, kind: Kind, form: Form, *, che
 
 
 @router.get("/clusters/{name}/nodes/{kind}")
+@serves(Right.OPEN_PAGE)
 async def ask_for_work(visit: Visit, name: str, kind: Kind) -> HTMLResponse:
-    visit.require(Role.OPERATOR)
     return await _page(visit, await visit.cluster(name), kind, Form(visit.request.query_params), check=False)
 
 
 @router.post("/clusters/{name}/nodes/{kind}/checks")
+@serves(Service.check_move)
 async def check_work(visit: Visit, name: str, kind: Kind) -> HTMLResponse:
-    visit.require(Role.OPERATOR)
     return await _page(visit, await visit.cluster(name), kind, Form(visit.form), check=True)
 
 
 @router.post("/clusters/{name}/nodes/{kind}")
+@serves(Service.move)
 async def begin_work(visit: Visit, name: str, kind: Kind) -> Response:
-    visit.require(Role.OPERATOR)
     cluster, form = await visit.cluster(name), Form(visit.form)
     try:
         request = _request(visit, cluster, kind, form)
+        permit_values(visit.service.spare_hosts, cluster, request)  # the start may come after our answer
         if form.values.get("planned") != _chosen(form):
             raise UsageError("your choices are not those of the plan any more", remedy="read the new plan, then start")
         back = f"/clusters/{cluster.id}/nodes/{kind}"

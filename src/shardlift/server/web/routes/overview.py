@@ -7,6 +7,7 @@ from urllib.parse import urlencode
 from fastapi import APIRouter
 from starlette.responses import Response
 
+from shardlift.access.rights import Right, serves
 from shardlift.model import Task
 from shardlift.server.web.live import live_page, live_route
 from shardlift.server.web.render import Shown, shown
@@ -25,6 +26,7 @@ _OF_LIST = ("search", "filter", "sort", "group", "page")
 
 
 @live_route(router, "/", "/overview")
+@serves(Right.SEE)
 async def show_overview(visit: Visit) -> Response:
     if (
         visit.request.scope["path"] == "/"
@@ -45,11 +47,13 @@ async def show_overview(visit: Visit) -> Response:
 
 
 @live_route(router, "/wall")
+@serves(Right.SEE)
 async def show_wall(visit: Visit) -> Response:
     return await live_page(visit, lambda: _wall(visit, None))
 
 
 @live_route(router, "/tasks/{task_id}/wall")
+@serves(Right.SEE)
 async def show_wall_of_task(visit: Visit, task_id: str) -> Response:
     async def render() -> Shown:
         return await _wall(visit, await visit.task(task_id))

@@ -5,12 +5,14 @@ from __future__ import annotations
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
 
-from shardlift.access.sessions import Role
+from shardlift.access.rights import Right, serves
 from shardlift.errors import ShardliftError
 from shardlift.server.web.forms import Form
 from shardlift.server.web.render import page, shown
 from shardlift.server.web.routes.jobs import Job, follow
 from shardlift.server.web.visitors import Visit, Visitor, done
+from shardlift.service.home.images import ImageFiles
+from shardlift.service.service import Service
 from shardlift.summary.summaries import actor
 
 router = APIRouter()
@@ -19,8 +21,8 @@ _RECORDS, _START_MAX = 100, 10**9
 
 
 @router.get("/activity")
+@serves(Right.OPEN_PAGE)
 async def show_activity(visit: Visit, start: int = 1) -> HTMLResponse:
-    visit.require(Role.OPERATOR)
     service, start = visit.service, min(max(start, 1), _START_MAX)
     found = await service.audit.list(visit.person.project_id, start=start, limit=_RECORDS)
     names = {one.id: one.name for one in (await service.clusters(visit.person.project_id)).items}
@@ -31,8 +33,8 @@ async def show_activity(visit: Visit, start: int = 1) -> HTMLResponse:
 
 
 @router.get("/releases")
+@serves(Right.OPEN_PAGE)
 async def show_releases(visit: Visit) -> HTMLResponse:
-    visit.require(Role.OPERATOR)
     return await _releases(visit, Form({}))
 
 
@@ -40,14 +42,14 @@ async def _releases(visit: Visitor, form: Form, newer: tuple[str, ...] | None = 
     images, files = visit.service.backend.images(), visit.service.image_files
     part = shown(
         "releases.html", images=images, pulled=await files.pulled(images), extras=await files.extras(images), form=form,
-        newer=newer, is_owner=visit.may(Role.OWNER), is_administrator=visit.may(Role.ADMINISTRATOR),
+        newer=newer, is_owner=visit.may(Right.ADD_IMAGES), is_administrator=visit.may(Right.PULL_IMAGES),
     )  # fmt: skip
     return page(visit, part, status=form.status)
 
 
 @router.post("/releases")
+@serves(ImageFiles.add)
 async def add_release_file(visit: Visit) -> Response:
-    visit.require(Role.OWNER)  # the server reads the file with its own rights, and engines run what it holds
     form = Form(visit.form)
     try:
         await visit.service.image_files.add(form["file"], None)
@@ -58,14 +60,14 @@ async def add_release_file(visit: Visit) -> Response:
 
 
 @router.post("/releases/checks")
+@serves(ImageFiles.newer)
 async def look_for_releases(visit: Visit) -> HTMLResponse:
-    visit.require(Role.ADMINISTRATOR)
     return await _releases(visit, Form({}), await visit.service.image_files.newer(visit.service.backend.images()))
 
 
 @router.post("/releases/{image}/pull")
+@serves(Service.begin_pull)
 async def pull_release(visit: Visit, image: str) -> Response:
-    visit.require(Role.ADMINISTRATOR)
     operation = visit.service.begin_pull(image)
     return await follow(
         visit, operation, Job(f"Shardlift fetches {operation.subject}", "/releases", lambda _: "/releases")
@@ -73,5 +75,6 @@ async def pull_release(visit: Visit, image: str) -> Response:
 
 
 @router.get("/help")
+@serves(Right.SEE)
 async def show_help(visit: Visit) -> HTMLResponse:
     return page(visit, shown("help.html"))

@@ -8,17 +8,13 @@ from urllib.parse import urlencode
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
 
-from shardlift.access.sessions import Role
+from shardlift.access.rights import serves
+from shardlift.access.sessions import Sessions
 from shardlift.server.page_address import page_address
 from shardlift.server.web.render import page, shown
 from shardlift.server.web.visitors import Visit, Visitor, done, local
 
 router = APIRouter()
-
-
-def _require_sharing(visit: Visitor) -> None:
-    if not visit.shares:
-        visit.require(Role.OPERATOR)
 
 
 async def _page(visit: Visitor, back: str = "/", made: Sequence[str] = (), *, ended: bool = False) -> HTMLResponse:
@@ -30,15 +26,15 @@ async def _page(visit: Visitor, back: str = "/", made: Sequence[str] = (), *, en
 
 
 @router.get("/share")
+@serves(Sessions.shared)
 async def show_shared(visit: Visit) -> HTMLResponse:
-    _require_sharing(visit)
     return await _page(visit)
 
 
 @router.post("/share")
+@serves(Sessions.link)
 async def share(visit: Visit, next: str = "/") -> HTMLResponse:  # noqa: A002  (the name in the URL)
     """Show two new links: one to this page, and one for a wall."""
-    _require_sharing(visit)
     there, base = local(next), page_address(visit.request)[0]
     wall = f"{there}/wall" if there.startswith("/tasks/") else "/wall"
     made = []
@@ -49,14 +45,14 @@ async def share(visit: Visit, next: str = "/") -> HTMLResponse:  # noqa: A002  (
 
 
 @router.post("/share/end")
+@serves(Sessions.end_shared)
 async def end_sharing(visit: Visit) -> HTMLResponse:
-    _require_sharing(visit)
     await visit.service.sessions.end_shared(visit.person)
     return await _page(visit, ended=True)
 
 
 @router.post("/share/{link_id}/end")
+@serves(Sessions.end_shared)
 async def end_link(visit: Visit, link_id: str) -> Response:
-    _require_sharing(visit)
     await visit.service.sessions.end_shared(visit.person, link_id)
     return done(visit, "/share")

@@ -11,7 +11,7 @@ from fastapi import APIRouter, HTTPException
 from starlette.responses import HTMLResponse, Response
 
 from shardlift.access.audit import note
-from shardlift.access.sessions import Role
+from shardlift.access.rights import Right, serves
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Fault, FaultKind, Task, TaskKind, TaskStatus
@@ -75,7 +75,11 @@ async def _values(visit: Visitor, task_id: str, *, may_act: bool) -> dict[str, A
         "task": task,
         "may_act": may_act,
         "summary": await summaries.of_work(
-            service, standing, may_act=may_act, may_rebuild=may_act and visit.may(Role.ADMINISTRATOR), records=records
+            service,
+            standing,
+            may_act=may_act,
+            may_rebuild=may_act and visit.may(Right.REBUILD_INDICES),
+            records=records,
         ),
         "picture": picture(standing, task, guess_s),
         "moments": history.moments(standing, task, records),
@@ -87,6 +91,7 @@ async def _values(visit: Visitor, task_id: str, *, may_act: bool) -> dict[str, A
 
 
 @live_route(router, "/tasks/{task_id}")
+@serves(Right.SEE)
 async def show_task(visit: Visit, task_id: str) -> Response:
     async def render() -> Shown:
         values = await _values(visit, task_id, may_act=visit.acts)
@@ -152,11 +157,13 @@ async def _approval(visit: Visitor, standing: Standing) -> dict[str, Any]:
 
 
 @router.get("/tasks/{task_id}/history")
+@serves(Right.SEE)
 async def show_history(visit: Visit, task_id: str) -> HTMLResponse:
     return page(visit, shown("history.html", **await _values(visit, task_id, may_act=False), report=False))
 
 
 @router.get("/tasks/{task_id}/report")
+@serves(Right.SEE)
 async def download_report(visit: Visit, task_id: str) -> HTMLResponse:
     values = await _values(visit, task_id, may_act=False)
     standing: Standing = values["standing"]
@@ -166,6 +173,7 @@ async def download_report(visit: Visit, task_id: str) -> HTMLResponse:
 
 
 @router.get("/tasks/{task_id}/nodes/{number}")
+@serves(Right.SEE)
 async def show_node(visit: Visit, task_id: str, number: int) -> HTMLResponse:
     """Show the sub-steps of the node with this number in the plan, and to operators the end of its log."""
     standing, task = await _standing(visit, task_id)
@@ -179,9 +187,9 @@ async def show_node(visit: Visit, task_id: str, number: int) -> HTMLResponse:
 
 
 @router.get("/tasks/{task_id}/more")
+@serves(Right.OPEN_PAGE)
 async def show_choices(visit: Visit, task_id: str) -> HTMLResponse:
     """The menu as a page: without scripts, the page of a task reloads while a person types."""
-    visit.require(Role.OPERATOR)
     return choices_page(visit, (await _standing(visit, task_id))[0], Form({}), f"/tasks/{task_id}")
 
 
@@ -194,8 +202,8 @@ def choices_page(visit: Visitor, standing: Standing, form: Form, back: str, only
 
 
 @router.post("/tasks/{task_id}/do/{action}")
+@serves(Service.pause)
 async def act(visit: Visit, task_id: str, action: str) -> Response:
-    visit.require(Role.OPERATOR)
     service, form, task = visit.service, Form(visit.form), await visit.task(task_id)
     note("policy" if action in _CHANGES else action[:64], project_id=task.project_id, cluster_id=task.cluster_id)
     try:
@@ -228,8 +236,8 @@ async def _let_fail(service: Service, task: Task) -> None:
 
 
 @router.get("/tasks/{task_id}/rules")
+@serves(Right.OPEN_PAGE)
 async def show_rules(visit: Visit, task_id: str) -> HTMLResponse:
-    visit.require(Role.OPERATOR)
     standing, task = await _standing(visit, task_id)
     limits = {} if task.policy.gates is None else task.policy.gates.limits
     values = {name: f"{limit:g}" for name, limit in limits.items()} | {
@@ -239,8 +247,8 @@ async def show_rules(visit: Visit, task_id: str) -> HTMLResponse:
 
 
 @router.post("/tasks/{task_id}/rules")
+@serves(Service.set_policy)
 async def change_rules(visit: Visit, task_id: str) -> Response:
-    visit.require(Role.OPERATOR)
     (standing, task), form = await _standing(visit, task_id), Form(visit.form)
     old = task.policy.gates
     kept = {"on_breach": old.on_breach, "wait_timeout_s": old.wait_timeout_s} if old is not None and form.gates else {}

@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
-from shardlift.access.sessions import Role
+from shardlift.access.rights import Right, serves
 from shardlift.errors import RefusedError, ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.protocol import Driver, Provisioner
@@ -24,6 +24,7 @@ from shardlift.server.web.routes.jobs import start_task
 from shardlift.server.web.views.history import LIMITS, STRATEGIES
 from shardlift.server.web.views.nodes import planned
 from shardlift.server.web.visitors import Visit, Visitor, done
+from shardlift.service.rights import permit_check
 from shardlift.service.service import Service
 from shardlift.summary import of_check, standings, summaries
 from shardlift.summary.phase import Phase
@@ -88,8 +89,7 @@ async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, A
     form.values = {"image": (usual or offered[0][0]).reference if offered else "", **form.values}
     hops: tuple[HopReport, ...] = ()
     if form["image"] and not form.errors and (standing.is_idle or standing.phase is Phase.FAILED):
-        if hosts.inspects:
-            visit.require(Role.OPERATOR)  # this check works on the hosts
+        permit_check(service.backend, cluster)  # before any error of the form
         try:
             hops = await checked(service, cluster, request_of(service, cluster, form))
             if form["snapshot"] == "yes":
@@ -106,7 +106,7 @@ async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, A
         "releases": offered,
         "hops": hops,
         "may_act": visit.acts,
-        "may_rebuild": visit.may(Role.ADMINISTRATOR),
+        "may_rebuild": visit.may(Right.REBUILD_INDICES),
         "limits": LIMITS,
     }
     values |= {"strategies": strategies, "over_ssh": hosts.inspects, "by_hand": not isinstance(hosts, Driver)}
@@ -128,6 +128,7 @@ async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, A
 
 
 @router.get("/clusters/{name}/upgrade")
+@serves(Service.check)
 async def plan_upgrade(visit: Visit, name: str) -> HTMLResponse:
     """Check the upgrade, by default to the newest release, and show its plan. The address has all choices."""
     standing = await standings.of_cluster(visit.service, await visit.cluster(name))
@@ -136,6 +137,7 @@ async def plan_upgrade(visit: Visit, name: str) -> HTMLResponse:
 
 
 @router.post("/clusters/{name}/upgrade/plan")
+@serves(Service.check)
 async def update_plan(visit: Visit, name: str) -> Response:
     cluster = await visit.cluster(name)
     form = form_of(cluster, visit.form)
@@ -150,6 +152,7 @@ def _address(cluster: Cluster, form: Form) -> str:
 
 
 @router.get("/clusters/{name}/upgrade/report")
+@serves(Service.check)
 async def download_plan(visit: Visit, name: str) -> HTMLResponse:
     standing = await standings.of_cluster(visit.service, await visit.cluster(name))
     values = await _values(visit, standing, form_of(standing.cluster, visit.request.query_params))
@@ -157,8 +160,8 @@ async def download_plan(visit: Visit, name: str) -> HTMLResponse:
 
 
 @router.get("/clusters/{name}/upgrade/commands")
+@serves(Service.runbook)
 async def show_commands(visit: Visit, name: str) -> HTMLResponse:
-    visit.require(Role.OPERATOR)
     cluster = await visit.cluster(name)
     form = form_of(cluster, visit.request.query_params)
     actions = await visit.service.runbook(request_of(visit.service, cluster, form))
@@ -166,9 +169,9 @@ async def show_commands(visit: Visit, name: str) -> HTMLResponse:
 
 
 @router.post("/clusters/{name}/upgrade")
+@serves(Service.upgrade)
 async def begin_upgrade(visit: Visit, name: str) -> Response:
     """Start what the form has. For another release than that of the plan on the page, show its plan first."""
-    visit.require(Role.OPERATOR)
     service, cluster = visit.service, await visit.cluster(name)
     form = form_of(cluster, visit.form)
     try:
