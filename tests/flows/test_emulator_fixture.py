@@ -1,11 +1,13 @@
-"""A test that uses `css_emulator` does not depend on the tests before it, although they share a server."""
+"""The fixture `css_emulator` needs no conftest.py. No test depends on earlier ones, although they share a server."""
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from pathlib import Path
 
+PAGE = Path(__file__).parents[2] / "docs" / "emulator.md"
 TESTS = """
 import pytest
 
@@ -32,10 +34,14 @@ def test_a_further_zone(zone_d, css_emulator):
 """
 
 
-def test_each_test_has_its_own_settings_and_audit_log(tmp_path: Path) -> None:
+def test_the_examples_of_the_manual_pass_and_each_test_has_its_own_settings_and_audit_log(tmp_path: Path) -> None:
+    """One run of pytest has both files, because its start takes most of the time. That of the manual comes first."""
+    blocks = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    (tmp_path / "test_first.py").write_text("\n\n".join(block for block in blocks if "def test_" in block))
     (tmp_path / "test_order.py").write_text(TESTS)
-    words = ("-q", "-p", "no:schemathesis", "-p", "no:cacheprovider")
+    words = ("-q", "--strict-markers", "-p", "no:schemathesis", "-p", "no:cacheprovider")
     ran = subprocess.run(
         [sys.executable, "-m", "pytest", *words], cwd=tmp_path, capture_output=True, text=True, check=False
     )
-    assert "3 passed" in ran.stdout, ran.stdout
+    assert ran.returncode == 0, ran.stdout
+    assert "6 passed" in ran.stdout

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import re
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -258,14 +256,3 @@ def test_one_node_in_a_zone_is_too_few_for_the_strict_emulator() -> None:
 def test_the_page_lists_all_calls() -> None:
     listed = re.findall(r"^\| `(\w+)` \| `(?:GET|POST|PUT|DELETE) ", (DOCS / "css.md").read_text(), re.MULTILINE)
     assert sorted(listed) == list(CALLS)
-
-
-def test_the_first_test_of_the_page_is_green_without_a_conftest(tmp_path: Path) -> None:
-    blocks = re.findall(r"```python\n(.*?)```", (DOCS / "emulator.md").read_text(), re.DOTALL)
-    (tmp_path / "test_first.py").write_text("\n\n".join(block for block in blocks if "def test_" in block))
-    words = ("-q", "--strict-markers", "-p", "no:schemathesis", "-p", "no:cacheprovider")
-    ran = subprocess.run(
-        [sys.executable, "-m", "pytest", *words], cwd=tmp_path, capture_output=True, text=True, check=False
-    )
-    assert ran.returncode == 0, ran.stdout
-    assert "3 passed" in ran.stdout

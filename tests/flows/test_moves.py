@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shardlift.errors import BusyError, NotFoundError, RefusedError, UsageError
-from shardlift.model import InstanceType, SubStep, Task, TaskKind, TaskStatus
+from shardlift.model import CopyState, InstanceType, SubStep, Task, TaskKind, TaskStatus
 from shardlift.model.requests import MigrateRequest, ReplaceRequest, RestartRequest
 from shardlift.planning.plan.zone_changes import spread
 from shardlift.store.journal import Journal
@@ -111,8 +111,11 @@ async def test_a_restart_changes_only_the_process(lab: Lab) -> None:
     before = {name: (node.node_id, node.pid) for name, node in lab.world.nodes.items()}
     task = await lab.service.move(RestartRequest(lab.cluster.id))
     assert (task.kind, len(task.total)) == (TaskKind.REBOOTING, 3)
+    states = set[CopyState]()
+    lab.fault = lambda *_point: states.update(copy.state for copy in lab.world.copies)
     await lab.drive()
     await assert_moved(lab, task)
+    assert CopyState.RELOCATING not in states, "no copy moves that has a replica"
     assert {what for what, _ in lab.world.effects} == {"stop", "start"}
     for name, node in lab.world.nodes.items():
         assert node.node_id == before[name][0]

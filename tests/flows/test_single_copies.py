@@ -23,15 +23,6 @@ async def test_a_restart_moves_single_copies_away_first(lab: Lab) -> None:
     assert {node.node_id for node in lab.world.nodes.values()} == ids, "each node has kept its data folder"
 
 
-async def test_a_restart_moves_nothing_that_has_a_replica(lab: Lab) -> None:
-    task = await lab.service.move(RestartRequest(lab.cluster.id))
-    states = set[CopyState]()
-    lab.fault = lambda *_point: states.update(copy.state for copy in lab.world.copies)
-    await lab.drive()
-    await assert_moved(lab, task)
-    assert CopyState.RELOCATING not in states
-
-
 async def test_a_replica_that_waits_for_a_repaired_node_refuses_no_restart(lab: Lab) -> None:
     """Nobody knows the attributes of a node that is down, so the dry run finds no place for the replica."""
     holders = [copy.node or "" for copy in lab.world.group(("index-0", 0))]

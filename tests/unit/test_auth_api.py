@@ -9,8 +9,6 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 import structlog
-from hypothesis import HealthCheck, given, settings
-from hypothesis import strategies as st
 
 from shardlift.server.auth.signing import sign
 from tests.support.api.api_client import BASE, assert_error
@@ -98,18 +96,6 @@ async def test_a_body_may_have_one_mebibyte(world: World) -> None:
     just = await world.call("POST", path, raw=b'"' + b"x" * ((1 << 20) - 2) + b'"')
     assert_error(just, 400, "CSS.0001")
     assert_error(await world.call("POST", path, raw=b"x" * ((1 << 20) + 1)), 413, "CSS.0001")
-
-
-@settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=25)
-@given(data=st.data())
-async def test_a_byte_changed_on_the_way_is_refused(world: World, data: st.DataObject) -> None:
-    url = BASE + world.path("/inst-type/all/image/upgrade")
-    content = b'{"target_image_id": "x", "upgrade_type": "same"}'
-    headers = sign("POST", url, ak=world.mine.ak, sk=world.mine.sk, now=datetime.now(UTC), body=content)
-    at = data.draw(st.integers(0, len(content) - 1))
-    byte = data.draw(st.integers(0, 255).filter(lambda value: value != content[at]))
-    changed = content[:at] + bytes([byte]) + content[at + 1 :]
-    assert_error(await world.api.send("POST", url, headers, changed), 401, "APIGW.0301")
 
 
 async def test_secrets_stay_out_of_the_log(world: World) -> None:

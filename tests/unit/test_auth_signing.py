@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
-import hmac
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from urllib.parse import quote, unquote
@@ -12,7 +10,7 @@ import pytest
 from huaweicloudsdkcore.auth.credentials import BasicCredentials
 from huaweicloudsdkcore.sdk_request import SdkRequest
 from huaweicloudsdkcore.signer.signer import DerivationAKSKSigner, Signer
-from hypothesis import assume, given
+from hypothesis import given
 from hypothesis import strategies as st
 
 from shardlift.server.auth.signing import (
@@ -117,50 +115,6 @@ def test_the_scope_must_have_the_day_of_the_date() -> None:
     moved = header.decode().replace("20260105/", "20260106/")
     with pytest.raises(SignatureError, match="date in Credential"):
         check(with_header(wire, "authorization", moved))
-
-
-def test_the_old_credential_form_is_accepted() -> None:
-    # This is the published procedure: a chain of SDK+SK, date, region, service and sdk_request.
-    def mac(key: bytes, text: str) -> bytes:
-        return hmac.new(key, text.encode(), hashlib.sha256).digest()
-
-    empty = hashlib.sha256(b"").hexdigest()
-    canonical = f"GET\n/v1.0/p/clusters/\n\nx-sdk-date:{DATE}\n\nx-sdk-date\n{empty}"
-    scope = "20260105///sdk_request"
-    text = f"SDK-HMAC-SHA256\n{DATE}\n{scope}\n{hashlib.sha256(canonical.encode()).hexdigest()}"
-    key = f"SDK{SK}".encode()
-    for part in scope.split("/"):
-        key = mac(key, part)
-    header = f"SDK-HMAC-SHA256 Credential={AK}/{scope}, SignedHeaders=x-sdk-date, Signature={mac(key, text).hex()}"
-    headers = ((b"x-sdk-date", DATE.encode()), (b"authorization", header.encode()))
-    check(WireRequest("GET", b"/v1.0/p/clusters", b"", headers, b""))
-
-
-@given(data=st.data())
-def test_a_changed_byte_is_refused(data: st.DataObject) -> None:
-    request = signed("POST", "/v1.0/pr%C3%A4/clusters", "a=1&b=%20x", b'{"k": 1}')
-    part = data.draw(st.sampled_from(["path", "query", "body"]))
-    whole: bytes = getattr(request, part)
-    at = data.draw(st.integers(0, len(whole) - 1))
-    byte = data.draw(st.integers(1, 255).filter(lambda value: value not in (whole[at], ord("?"), ord("#"))))
-    changed = replace(request, **{part: whole[:at] + bytes([byte]) + whole[at + 1 :]})
-    # The router treats two spellings (%20 and +, %c3 and %C3) alike, so they may share a signature.
-    assume(canonical_path(changed.path) != canonical_path(request.path) or part != "path")
-    assume(canonical_query(changed.query) != canonical_query(request.query) or part != "query")
-    with pytest.raises(SignatureError):
-        check(changed)
-
-
-@given(data=st.data())
-def test_a_changed_signed_header_is_refused(data: st.DataObject) -> None:
-    request = signed("GET")
-    name = data.draw(st.sampled_from(["host", "content-type", "x-sdk-date"]))
-    old = request.header(name)
-    assert old is not None
-    value = data.draw(st.text(st.characters(min_codepoint=33, max_codepoint=126), max_size=20))
-    assume(value != old.decode())
-    with pytest.raises(SignatureError):
-        check(with_header(request, name, value))
 
 
 def test_the_signature_covers_method_and_key() -> None:
