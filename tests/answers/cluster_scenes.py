@@ -51,7 +51,7 @@ async def scene_overview(stage: Stage) -> None:
     _nodes(stage, seen)
     _indices(stage, seen)
     _readiness(stage, seen)
-    assert (seen.health.status, seen.health.nodes, seen.health.data_nodes) == (Health.YELLOW, 2, 2)
+    assert (seen.health.status, seen.health.nodes) == (Health.YELLOW, 2)
     assert (seen.health.unassigned, seen.health.stable, seen.health.timed_out) == (2, True, False)
     assert seen.settings.persistent == {EXCLUDE_NAME: "zz,yy"}
     assert seen.settings.transient == {"cluster.routing.allocation.node_concurrent_recoveries": "3"}

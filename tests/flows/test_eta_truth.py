@@ -85,7 +85,7 @@ async def test_earlier_writes_delay_only_the_first_node(lab: Lab) -> None:
     """It waits until the engine has renewed its retention leases."""
     hold = SubStep.ALLOCATION_HOLD
     lab.world.persistent["indices.recovery.max_bytes_per_sec"] = "2mb"
-    lab.world.load_at_once("index-0")
+    lab.load_at_once("index-0")
     task = await lab.submit(Strategy.IN_PLACE)
     driving = asyncio.create_task(lab.drive())
     await lab.clock.sleep(10)

@@ -15,7 +15,7 @@ VIRTUAL_TIME = True
 
 
 async def test_copies_that_are_sent_faster_than_the_wait_delay_no_node(lab: Lab) -> None:
-    lab.world.load_at_once("index-0", renewed_after_s=1e6)
+    lab.load_at_once("index-0", renewed_after_s=1e6)
     task = await lab.submit(Strategy.IN_PLACE)
     await lab.finish(task)
     rows = [row for row in (await lab.task(task)).steps if row.order == 4]
@@ -25,7 +25,7 @@ async def test_copies_that_are_sent_faster_than_the_wait_delay_no_node(lab: Lab)
 
 async def test_after_a_bulk_load_the_first_node_waits_for_its_leases(lab: Lab) -> None:
     lab.world.persistent[RECOVERY_LIMIT] = "2mb"
-    lab.world.load_at_once("index-0")
+    lab.load_at_once("index-0")
     task = await lab.submit(Strategy.IN_PLACE)
     await lab.drive()
     await lab.assert_success(task.id, persistent={RECOVERY_LIMIT: "2mb"})
@@ -35,7 +35,7 @@ async def test_after_a_bulk_load_the_first_node_waits_for_its_leases(lab: Lab) -
 @pytest.mark.parametrize(("renewed_after_s", "waits"), [(6, True), (29, False)])
 async def test_the_same_copies_are_worth_a_short_wait_and_no_long_one(lab: Lab, renewed_after_s, waits) -> None:
     lab.world.persistent[RECOVERY_LIMIT] = "20mb"
-    lab.world.load_at_once("index-0", renewed_after_s=renewed_after_s)
+    lab.load_at_once("index-0", renewed_after_s=renewed_after_s)
     task = await lab.submit(Strategy.IN_PLACE)
     now = await lab.crash_at("begun", task.total[1], 0)
     hold = next(row for row in now.steps if row.order == 4)
@@ -46,7 +46,7 @@ async def test_the_same_copies_are_worth_a_short_wait_and_no_long_one(lab: Lab, 
 async def test_a_renewal_that_is_always_near_does_not_hold_a_node_longer_than_the_copy_would(lab: Lab) -> None:
     async def load_again() -> None:
         while True:
-            lab.world.load_at_once("index-0", renewed_after_s=3)
+            lab.load_at_once("index-0", renewed_after_s=3)
             await lab.clock.sleep(1)
 
     lab.world.persistent[RECOVERY_LIMIT] = "20mb"
@@ -58,7 +58,7 @@ async def test_a_renewal_that_is_always_near_does_not_hold_a_node_longer_than_th
 
 async def test_shardlift_waits_for_a_limited_time_if_writes_go_on(lab: Lab) -> None:
     lab.world.persistent[RECOVERY_LIMIT] = "2mb"
-    lab.world.load_at_once("index-0", renewed_after_s=1e6)
+    lab.load_at_once("index-0", renewed_after_s=1e6)
     task = await lab.submit(Strategy.IN_PLACE)
     now = await lab.crash_at("begun", task.total[2], 0)
     rows = [row for row in now.steps if row.order == 4 and row.end]
@@ -73,7 +73,7 @@ async def test_shardlift_waits_for_a_limited_time_if_writes_go_on(lab: Lab) -> N
 @pytest.mark.lab(retention_lease_timeout_s=0)
 async def test_without_the_wait_the_engine_copies_files(lab: Lab) -> None:
     lab.world.persistent[RECOVERY_LIMIT] = "2mb"
-    lab.world.load_at_once("index-0")
+    lab.load_at_once("index-0")
     task = await lab.submit(Strategy.IN_PLACE)
     await lab.crash_at("begun", task.total[2], 0)
     assert lab.copied["index-0"] > MIB

@@ -42,7 +42,7 @@ def test_all_lines_were_captured() -> None:
 @pytest.mark.parametrize("cluster", CLUSTERS)
 def test_health(cluster: str) -> None:
     health = parse.health(read(cluster, "health"))
-    assert (health.status, health.nodes, health.data_nodes, health.timed_out) == (Health.YELLOW, 2, 2, True)
+    assert (health.status, health.nodes, health.timed_out) == (Health.YELLOW, 2, True)
     assert (health.relocating, health.initializing, health.unassigned) == (0, 0, 2)
     assert health.stable
 

@@ -15,7 +15,7 @@ from tests.support.clusters.observations import NAMES, copy, index, rule_input
 from tests.support.clusters.worlds import NEW, Lab
 
 VIRTUAL_TIME = True
-STARTING = HealthSeen(Health.YELLOW, 3, 3, 2, 0, 1, 1, 0, timed_out=False)
+STARTING = HealthSeen(Health.YELLOW, 3, 2, 0, 1, 1, 0, timed_out=False)
 
 
 def test_only_what_stays_is_reported() -> None:

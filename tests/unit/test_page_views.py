@@ -49,7 +49,7 @@ from tests.support.clusters.samples import IMAGE, START, make_cluster, make_imag
 
 CLUSTER = make_cluster("p1", make_image("2.19.4"), "books")
 ONE, TWO, THREE = (node.name for node in CLUSTER.nodes)
-GREEN = HealthSeen(Health.GREEN, 3, 3, 10, 0, 0, 0, 0, timed_out=False)
+GREEN = HealthSeen(Health.GREEN, 3, 10, 0, 0, 0, 0, timed_out=False)
 STEPS = len(SubStep)
 
 

@@ -52,9 +52,9 @@ from tests.support.clusters.observations import (
 )
 
 ES = EngineKind.ELASTICSEARCH
-GREEN = HealthSeen(Health.GREEN, 3, 3, 2, 0, 0, 0, 0, timed_out=False)
-RED = HealthSeen(Health.RED, 3, 3, 0, 0, 0, 1, 0, timed_out=False)
-YELLOW = HealthSeen(Health.YELLOW, 3, 3, 1, 0, 0, 1, 0, timed_out=False)
+GREEN = HealthSeen(Health.GREEN, 3, 2, 0, 0, 0, 0, timed_out=False)
+RED = HealthSeen(Health.RED, 3, 0, 0, 0, 1, 0, timed_out=False)
+YELLOW = HealthSeen(Health.YELLOW, 3, 1, 0, 0, 1, 0, timed_out=False)
 ON_NEW = replace(CLUSTER, nodes=tuple(replace(node, image_id=NEW.id) for node in CLUSTER.nodes))
 LAST_ON_NEW = replace(CLUSTER, nodes=(*CLUSTER.nodes[:2], replace(CLUSTER.nodes[2], image_id=NEW.id)))
 IN_PLACE = Strategy.IN_PLACE

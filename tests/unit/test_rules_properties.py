@@ -89,7 +89,7 @@ def observations(draw: st.DrawFn) -> Observation:
     present = draw(st.lists(st.sampled_from([*NAMES, "stranger"]), unique=True))
     return seen(
         health=HealthSeen(
-            draw(st.sampled_from(list(Health))), *draw(st.tuples(*[st.integers(0, 20)] * 7)), timed_out=False
+            draw(st.sampled_from(list(Health))), *draw(st.tuples(*[st.integers(0, 20)] * 6)), timed_out=False
         ),
         nodes=tuple(draw(members(name)) for name in present),
         elected=draw(st.sampled_from([None, *NAMES])),

@@ -14,7 +14,7 @@ from tests.support.clusters.worlds import make_cluster
 BLOCK, WARN = Severity.BLOCK, Severity.WARN
 FIRST, SECOND, LAST = CLUSTER.nodes
 TWO_HERE = tuple(member(name) for name in NAMES[:2])
-YELLOW = HealthSeen(Health.YELLOW, 2, 2, 1, 0, 0, 1, 0, timed_out=False)
+YELLOW = HealthSeen(Health.YELLOW, 2, 1, 0, 0, 1, 0, timed_out=False)
 LEFT = copy(None, primary=False, unassigned_reason="NODE_LEFT")
 # The last node is missing, and with it a replica.
 ONE_MISSING = rule_input(nodes=TWO_HERE, shards=(copy(NAMES[0], primary=True), LEFT), health=YELLOW)

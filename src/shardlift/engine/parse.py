@@ -309,7 +309,6 @@ def health(body: Json) -> HealthSeen:
     return HealthSeen(
         status=Health(body["status"]),
         nodes=body["number_of_nodes"],
-        data_nodes=body["number_of_data_nodes"],
         active_shards=body["active_shards"],
         relocating=body["relocating_shards"],
         initializing=body["initializing_shards"],

@@ -44,6 +44,7 @@ from shardlift.model import (
 T = TypeVar("T")
 
 _ANSWERS_WITHIN_S = 2.0
+_CREATED_TIMEOUT_S = 10.0
 _ADOPTED_TIMEOUT_S = 10.0
 _OWN_URL_S = 15.0  # a busy host may need seconds for the first TLS connection
 _TIMEOUT_S = 60.0  # for a call to an existing cluster, which may be large and far away
@@ -327,9 +328,9 @@ class RestEngine(RestSnapshots, Engine):
             return None
 
 
-def open_engine(nodes: Iterable[Node], *, request_timeout_s: float = 10) -> RestEngine:
+def open_engine(nodes: Iterable[Node]) -> RestEngine:
     """Return a client for the cluster of these nodes. Close it after use."""
-    return RestEngine(Transport({node.name: node.url for node in nodes}, request_timeout_s=request_timeout_s))
+    return RestEngine(Transport({node.name: node.url for node in nodes}, request_timeout_s=_CREATED_TIMEOUT_S))
 
 
 def open_adopted(nodes: Iterable[Node], access: Access) -> RestEngine:

@@ -46,7 +46,6 @@ class HealthSeen:
 
     status: Health
     nodes: int
-    data_nodes: int
     active_shards: int
     relocating: int
     initializing: int

@@ -327,7 +327,6 @@ def _health(world: World, *, timed_out: bool) -> HealthSeen:
     return HealthSeen(
         status=status,
         nodes=len(members),
-        data_nodes=sum(node.holds_data for node in members),
         active_shards=count[CopyState.STARTED] + count[CopyState.RELOCATING],
         relocating=count[CopyState.RELOCATING],
         initializing=count[CopyState.INITIALIZING],

@@ -253,11 +253,6 @@ class World(ClusterState):
         self.advance()
         membership.wake(self, self.nodes[name])
 
-    def load_at_once(self, index: str, *, renewed_after_s: float = 30.0) -> None:
-        """As after a bulk load: retention leases ignore the new documents until the engine renews them."""
-        self.advance()
-        self.indices[index].leases_renewed_s = self.now_s + renewed_after_s
-
     # allocation
 
     def changed(self) -> None:

@@ -101,7 +101,7 @@ def index(name: str = "books", **more: object) -> IndexSeen:
 def seen(**more: object) -> Observation:
     healthy = Observation(
         at=datetime.now(UTC),
-        health=HealthSeen(Health.GREEN, 3, 3, 2, 0, 0, 0, 0, timed_out=False),
+        health=HealthSeen(Health.GREEN, 3, 2, 0, 0, 0, 0, timed_out=False),
         nodes=tuple(member(name) for name in NAMES),
         elected=NAMES[0],
         shards=(copy(NAMES[0], primary=True), copy(NAMES[1], primary=False)),

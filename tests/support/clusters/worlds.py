@@ -52,7 +52,6 @@ class Crash(BaseException):
 
 
 OLD, NEW = sim_image("2.19.4"), sim_image("3.4.0")
-EACH_STRATEGY = pytest.mark.parametrize("strategy", list(Strategy))
 Observer = Callable[[Event], None]
 Fault = Callable[[str, str, str], None]
 
@@ -184,6 +183,11 @@ class Lab:
             clock=self.clock,
             observer=observer,
         )
+
+    def load_at_once(self, index: str, *, renewed_after_s: float = 30.0) -> None:
+        """As after a bulk load: retention leases ignore the new documents until the engine renews them."""
+        self.world.advance()
+        self.world.indices[index].leases_renewed_s = self.world.now_s + renewed_after_s
 
     async def finish(self, task: Task, observer: Observer = lambda _event: None) -> Task:
         """Drive the upgrade to its end, and assert its success. Return the task."""

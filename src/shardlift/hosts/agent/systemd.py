@@ -46,11 +46,10 @@ class JobState(StrEnum):
 class EngineFound:
     """A running engine and its installation. `kind`: deb, rpm, archive or container; a container has no other values.
 
-    `product` is opensearch or elasticsearch, and `version` the one that runs. `unit` is empty if a person started it.
+    `version` is the one that runs. `unit` is empty if a person started it.
     """
 
     kind: str
-    product: str = ""
     package: str = ""
     version: str = ""
     unit: str = ""
