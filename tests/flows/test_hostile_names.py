@@ -123,7 +123,7 @@ async def test_page_messages_and_log(
             task = make_task(cluster, image, created_at=service.clock.now(), ended_at=service.clock.now(), **failed)
             await service.store.add_task(task)
             notices = Notices(service)
-            await notices.look()
+            await notices.collect()
             await notices.send()
             transport = httpx.ASGITransport(create_app(service))
             async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:

@@ -42,8 +42,8 @@ async def test_a_snapshot_is_late_and_said_once(lab: Lab) -> None:
     await lab.clock.sleep(2 * 86400)
     lab.fault = strange
     with capture_logs() as logs:
-        await lab.service.snapshots.look()
-        await lab.service.snapshots.look()
+        await lab.service.snapshots.take_due()
+        await lab.service.snapshots.take_due()
     assert [one["event"] for one in logs] == ["automatic snapshot is late"]
 
 

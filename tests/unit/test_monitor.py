@@ -99,22 +99,22 @@ async def test_the_level_before_a_task_survives_a_restart_of_the_server(fast_hom
         await store.add_cluster(cluster)
         recorder = Recorder(store, Monitor(backend, clock), clock)
 
-        async def look(searches: int, ms: int, after_s: float) -> None:
+        async def record(searches: int, ms: int, after_s: float) -> None:
             backend.nodes = (loaded(NODES[0], "a", searches, ms),)
             clock.forward(after_s)
-            await recorder.look()
+            await recorder.record()
             await asyncio.sleep(0.01)  # the look at an idle cluster holds up nobody
 
-        await look(1000, 90_000, 0)  # slow in the past
-        await look(1100, 91_200, 60)
+        await record(1000, 90_000, 0)  # slow in the past
+        await record(1100, 91_200, 60)
         task = make_task(cluster, IMAGE)
         await store.add_task(task)
         async with database.write() as connection:
             await connection.execute(update(step).where(step.c.position == 0).values(begin=clock.now()))
-        await look(1110, 91_500, 15)
-        await look(1120, 92_100, 15)
+        await record(1110, 91_500, 15)
+        await record(1120, 92_100, 15)
         recorder = Recorder(store, Monitor(backend, clock), clock)
-        await look(1130, 99_000, 15)
+        await record(1130, 99_000, 15)
         series = await series_of(database, task.id)
     assert series.before.search_ms == 12
     assert [point.load and point.load.search_ms for point in series.points] == [30, 60, None]

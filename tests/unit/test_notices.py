@@ -76,7 +76,7 @@ async def test_a_message_arrives_once_also_after_a_restart(fast_home: Path, rece
         async def work() -> list[str]:
             """Look and send with a new object, as after a restart. Return the events that have arrived."""
             notices = Notices(api.service)
-            await notices.look()
+            await notices.collect()
             await notices.send()
             return [json.loads(body)["event"] for body, _ in Receiver.got]
 
@@ -125,7 +125,7 @@ async def test_a_new_message_ends_the_storage_of_old_ones(fast_home: Path, recei
         await (await make_world(api)).keep(at_rest=True, created_at=api.clock.now())
         store, now = NoticeStore(api.service.store.database), api.service.clock.now()
         await store.add([NoticeRow(name, "finished", "url", {}, now - timedelta(days=age)) for name, age in AGES])
-        await Notices(api.service).look()
+        await Notices(api.service).collect()
         assert await store.known([name for name, _ in AGES]) == {("young", "finished")}
 
 
@@ -137,7 +137,7 @@ async def test_the_oldest_of_thousands_of_clusters_has_messages_and_metrics(fast
             row = (await connection.execute(select(cluster))).mappings().one()
             later = {**row, "created_at": row["created_at"] + timedelta(days=1)}
             await connection.execute(insert(cluster), [later | {"id": f"c{n}", "name": f"c{n}"} for n in range(5000)])
-        await Notices(api.service).look()
+        await Notices(api.service).collect()
         assert await NoticeStore(api.service.store.database).known([task.id])
         assert world.cluster.name.encode() in await metrics_text(api.service, None)
 
@@ -151,7 +151,7 @@ async def test_slack_and_mail_get_the_sentence(fast_home: Path, receiver: str) -
         async with open_api(fast_home, notify_mail="ann@example.com, bob@example.com", **settings) as api:
             await (await make_world(api)).keep(at_rest=True, created_at=api.clock.now())
             notices = Notices(api.service)
-            await notices.look()
+            await notices.collect()
             await notices.send()
         mail.shutdown()
     (body, _), (text,) = Receiver.got[0], MailServer.got
@@ -183,7 +183,7 @@ async def test_only_servers_with_a_trusted_certificate_get_messages(fast_home: P
         async with open_api(fast_home, **settings) as api:
             await (await make_world(api)).keep(at_rest=True, created_at=api.clock.now())
             notices = Notices(api.service)
-            await notices.look()
+            await notices.collect()
             await notices.send()
     assert (len(Receiver.got), len(MailServer.got)) == ((1, 1) if trusted else (0, 0))
 
@@ -195,7 +195,7 @@ async def test_services_of_apprise_get_the_sentence_once_if_one_of_them_works(fa
     async with open_api(fast_home, notify_apprise=str(urls)) as api:
         await (await make_world(api)).keep(at_rest=True, created_at=api.clock.now())
         notices = Notices(api.service)
-        await notices.look()
+        await notices.collect()
         with capture_logs() as logs:
             await notices.send()
             api.clock.forward(3600)
@@ -224,7 +224,7 @@ async def test_apprise_tries_again_if_no_service_works(fast_home: Path, receiver
     async with open_api(fast_home, notify_apprise=receiver.replace("http", "json")) as api:
         await (await make_world(api)).keep(at_rest=True, created_at=api.clock.now())
         notices = Notices(api.service)
-        await notices.look()
+        await notices.collect()
         await notices.send()
         assert Receiver.got == []
         api.clock.forward(10)
@@ -240,13 +240,13 @@ async def test_a_task_that_has_ended_sends_one_trace(
     async with open_api(fast_home) as api:
         task = await (await make_world(api)).keep(at_rest=True, created_at=api.clock.now())
         notices = Notices(api.service)
-        await notices.look()
+        await notices.collect()
         await notices.send()
         assert Receiver.got == [], "it still runs"
         ended = replace(task, id="t" * 36, status=TaskStatus.SUCCESS, ended_at=api.clock.now())
         await api.service.store.add_task(ended)
         for _ in range(2):
-            await notices.look()
+            await notices.collect()
             await notices.send()
     assert len(Receiver.got) == 1
 
@@ -316,7 +316,7 @@ async def test_a_broken_channel_holds_up_no_other_one(fast_home: Path, receiver:
             for _ in range(2):
                 await world.keep(status=TaskStatus.FAILED, ended_at=api.service.clock.now())
             notices = Notices(api.service)
-            await notices.look()
+            await notices.collect()
             await notices.send()
     assert (len(Receiver.got), len(MailServer.got)) == (0, 2)
 

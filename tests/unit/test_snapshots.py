@@ -75,7 +75,7 @@ class Nights:
     async def pass_days(self, days: float) -> None:
         """Let time pass, look for due snapshots, and wait for their end."""
         self.calendar.ahead += timedelta(days=days)
-        await self.snapshots.look()
+        await self.snapshots.take_due()
         await self.lab.clock.sleep(600)
 
     async def names(self) -> list[str]:

@@ -17,7 +17,7 @@ from shardlift.config.settings import Settings
 from shardlift.errors import BusyError, NotFoundError, UsageError
 from shardlift.model import HookKind, SnapshotSettings, StepStatus, Strategy, TaskStatus, TrafficHook, Wait, WaitKind
 from shardlift.store import postgresql
-from shardlift.store.changes import Wanted, look
+from shardlift.store.changes import Wanted, read_revisions
 from shardlift.store.codec import wait_to_text
 from shardlift.store.database import StoreError
 from shardlift.store.encryption import Encryption
@@ -143,7 +143,7 @@ def test_the_url_of_the_database_never_shows_its_password() -> None:
 async def test_waiting_clients_read_only_what_has_changed(lab: Lab) -> None:
     database, made = lab.service.store.database, await lab.service.create_project("one")
     task, token = await lab.submit(), token_digest(made.token)
-    seen = await look(database, [Wanted(task=task.id), Wanted(cluster=lab.cluster.id), Wanted(token=token)])
+    seen = await read_revisions(database, [Wanted(task=task.id), Wanted(cluster=lab.cluster.id), Wanted(token=token)])
     assert seen.revisions == {task.id: task.revision}
     assert seen.newest == {lab.cluster.id: [(task.id, task.revision)]}
     assert [seen.counts(one, lab.clock.now()) for one in (token, "0" * 64)] == [True, False]

@@ -108,13 +108,13 @@ class Notices:
             return
         while True:
             try:
-                await self.look()
+                await self.collect()
                 await self.send()
             except ShardliftError as error:
                 _log.warning("notices_delayed", error=error.message)
             await self._service.clock.sleep(_LOOK_S)
 
-    async def look(self) -> None:
+    async def collect(self) -> None:
         """Write a message for each new event."""
         now = self._service.clock.now()
         fresh = await self._service.recent_tasks(now - _NEWS)

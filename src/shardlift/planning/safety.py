@@ -19,7 +19,7 @@ Unknown never counts as healthy
     on a stopping node, so `last_copies` names the shard.
 
 Assumptions, each with the part that ensures it
-    1. All other nodes run: `nodes_present`, `unavailable_budget`, and the last look before SIGTERM.
+    1. All other nodes run: `nodes_present`, `unavailable_budget`, and the last check before SIGTERM.
     2. The other nodes keep their copies and votes: rebalancing is off, our own moves have ended, the cluster is stable.
     3. The next batch begins when this one is back and the cluster is stable: the sub-step "Cluster rejoin".
 

@@ -1,4 +1,4 @@
-"""One look at the revisions of tasks, for all clients that wait for a change."""
+"""Reads the revisions of tasks once for all clients that wait for a change."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from sqlalchemy import bindparam, or_, select
 from shardlift.store.database import Database
 from shardlift.store.tables import access_key, cluster, task
 
-# We follow so many tasks of a cluster. Only one runs at a time, so older ones do not change between two looks.
+# We follow so many tasks of a cluster. Only one runs at a time, so older ones do not change between reads.
 _NEWEST_MAX = 10
 
 # Built once, because the server runs them after every change of the database.
@@ -56,7 +56,7 @@ class Wanted:
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class Revisions:
     """The state of the database for waiting clients, at one moment. `wanted`: what these clients follow.
 
     `revisions`: by task. `newest`: by cluster, the (id, revision) of its newest tasks, oldest first. Both omit missing
@@ -76,7 +76,7 @@ class Look:
         return until is None or now < until
 
 
-async def look(database: Database, wanted: Collection[Wanted]) -> Look:
+async def read_revisions(database: Database, wanted: Collection[Wanted]) -> Revisions:
     """Read what all these clients follow. This takes at most three statements for any number of clients."""
     tasks = {one.task for one in wanted} - {""}
     clusters = {one.cluster for one in wanted} - {""}
@@ -93,4 +93,4 @@ async def look(database: Database, wanted: Collection[Wanted]) -> Look:
             tokens[row.token_sha256] = None
             if row.previous_token_sha256 is not None:
                 tokens[row.previous_token_sha256] = row.previous_until
-    return Look(wanted, revisions, newest, tokens)
+    return Revisions(wanted, revisions, newest, tokens)

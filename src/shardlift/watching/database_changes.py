@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from shardlift.errors import ShardliftError
-from shardlift.store.changes import Look, Wanted, look
+from shardlift.store.changes import Revisions, Wanted, read_revisions
 from shardlift.store.database import Database
 from shardlift.system.clock import Clock
 
@@ -28,17 +28,17 @@ class SignedOutError(ShardliftError):
 
 @dataclass(eq=False, slots=True)
 class _Client:
-    """A waiting client. `news` says whether a look has what the client waits for."""
+    """A waiting client. `news` says whether a reading has what the client waits for."""
 
     wanted: Wanted
-    news: Callable[[Look], bool]
+    news: Callable[[Revisions], bool]
     woken: asyncio.Event = field(default_factory=asyncio.Event)
     error: Exception | None = None
 
-    def hear(self, seen: Look, now: datetime) -> None:
-        """Wake the client if the look has news for it, or if its token does not count any more."""
+    def hear(self, seen: Revisions, now: datetime) -> None:
+        """Wake the client if the reading has news for it, or if its token does not count any more."""
         if self.wanted not in seen.wanted:
-            return  # it came after this look, and hears the next one
+            return  # it came after this reading, and hears the next one
         if not seen.counts(self.wanted.token, now):
             self.fail(SignedOutError("the key does not count any more", remedy="sign in with a key that does"))
         elif self.news(seen):
@@ -50,19 +50,19 @@ class _Client:
 
 
 class Watch:
-    """Looks for all clients of one process. While nobody waits, nothing runs."""
+    """Watches the database for all clients of one process. While nobody waits, nothing runs."""
 
     def __init__(self, database: Database, clock: Clock) -> None:
         self._database = database
         self._clock = clock
         self._clients: set[_Client] = set()
         self._watching: asyncio.Task[None] | None = None
-        self._one_look = asyncio.Lock()
+        self._reading = asyncio.Lock()
         self._mark: int | None = None
-        self._seen = Look()
+        self._seen = Revisions()
 
-    async def until(self, news: Callable[[Look], bool], wanted: Wanted, timeout_s: float) -> None:
-        """Return once `news` is true of a look, at once if it is true now, or after `timeout_s`.
+    async def until(self, news: Callable[[Revisions], bool], wanted: Wanted, timeout_s: float) -> None:
+        """Return once `news` is true of a reading, at once if it is true now, or after `timeout_s`.
 
         Raises SignedOutError as soon as the token in `wanted` no longer counts.
         """
@@ -71,7 +71,7 @@ class Watch:
         if self._watching is None:
             self._watching = asyncio.create_task(self._watch(self._database.mark()))
         try:
-            client.hear(await self._look(wanted), self._clock.now())
+            client.hear(await self._read(wanted), self._clock.now())
             async with asyncio.timeout(timeout_s):
                 await client.woken.wait()
         except TimeoutError:
@@ -89,7 +89,7 @@ class Watch:
         try:
             while True:  # cancelled when the last client leaves
                 mark = await self._database.wait_change(mark, _LOOK_S)
-                seen, now = await self._look(), self._clock.now()
+                seen, now = await self._read(), self._clock.now()
                 for client in self._clients:
                     client.hear(seen, now)
         except Exception as error:  # noqa: BLE001  (nobody awaits this task: the waiting clients report the error)
@@ -97,15 +97,15 @@ class Watch:
             for client in self._clients:
                 client.fail(error)
 
-    async def _look(self, wanted: Wanted | None = None) -> Look:
+    async def _read(self, wanted: Wanted | None = None) -> Revisions:
         """Return what the database has now for all clients, `wanted` among them.
 
         It reads only after a change, or when a client wants something new. So clients that come together share one
         reading.
         """
-        async with self._one_look:
+        async with self._reading:
             mark = self._database.mark()  # before reading: a later change gives another mark
             if mark != self._mark or (wanted is not None and wanted not in self._seen.wanted):
-                self._seen = await look(self._database, frozenset(client.wanted for client in self._clients))
+                self._seen = await read_revisions(self._database, frozenset(client.wanted for client in self._clients))
                 self._mark = mark
             return self._seen

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 
 from shardlift.errors import NotFoundError
 from shardlift.model import Cluster, Task
-from shardlift.store.changes import Look, Wanted
+from shardlift.store.changes import Revisions, Wanted
 from shardlift.store.database import Database
 from shardlift.store.store import Store
 from shardlift.system.cache import Cache
@@ -48,7 +48,7 @@ class Follower:
         """
         now: int | None = None
 
-        def news(seen: Look) -> bool:
+        def news(seen: Revisions) -> bool:
             nonlocal now
             now = seen.revisions.get(task_id)
             return now is None or now > revision
@@ -65,7 +65,7 @@ class Follower:
         """
         found: Tasks | None = None
 
-        def news(now: Look) -> bool:
+        def news(now: Revisions) -> bool:
             nonlocal found
             found = tuple(now.newest[cluster_id]) if cluster_id in now.newest else None
             return found is None or found != seen

@@ -73,7 +73,7 @@ class Monitor:
 
     async def read(self, cluster: Cluster, *, fresh_s: float = FRESH_S, patience_s: float = _PATIENCE_S) -> Reading:
         """Return a reading that is about `fresh_s` old. An answer that is a minute old does not count any more."""
-        found = await self.kept(cluster.id, lambda last: self._look(cluster, last), fresh_s, patience_s)
+        found = await self.kept(cluster.id, lambda last: self._read_cluster(cluster, last), fresh_s, patience_s)
         return found or Reading(self._clock.now())
 
     def level(self, cluster_id: str, until: datetime) -> Served | None:
@@ -119,7 +119,7 @@ class Monitor:
                 rest_s = (1 + _REST) * (self._clock.elapsed_s() - begun_s)
                 kept.asked_s, kept.rest_s, kept.work = begun_s, min(rest_s, OLD_S / 2), None
 
-    async def _look(self, cluster: Cluster, last: Reading | None) -> Reading:
+    async def _read_cluster(self, cluster: Cluster, last: Reading | None) -> Reading:
         at = self._clock.now()
         try:
             async with asyncio.timeout(_ANSWER_S), self._backend.engine(cluster) as engine:

@@ -68,12 +68,12 @@ class Presences:
         async with known.turn:
             begun_s = self._clock.elapsed_s()
             if known.stage != stage or begun_s >= known.until_s or not kind_of(cluster.driver).real:
-                known.presence = await self._look(cluster, known)
+                known.presence = await self._read_cluster(cluster, known)
                 now_s = self._clock.elapsed_s()
                 known.stage, known.until_s = stage, now_s + min(max(_REST * (now_s - begun_s), _FRESH_S), _REST_MAX_S)
             return known.presence
 
-    async def _look(self, cluster: Cluster, known: _Known) -> Presence:
+    async def _read_cluster(self, cluster: Cluster, known: _Known) -> Presence:
         try:
             engine = self._backend.engine(cluster)
         except ShardliftError:  # its nodes run on another machine

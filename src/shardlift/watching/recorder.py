@@ -42,14 +42,14 @@ class Recorder:
         """Record until cancelled."""
         while True:  # the loop of the process, as the runner's
             try:
-                await self.look()
+                await self.record()
             except ShardliftError as error:
                 _log.warning("time series not recorded", error=error.message)
             except Exception:  # noqa: BLE001  (a plot must not end the work beside it, such as the start of a hop)
                 _log.exception("time series not recorded")
             await self._clock.sleep(STEP_S - (self._clock.now().timestamp() - 1) % STEP_S)  # once in each step
 
-    async def look(self) -> None:
+    async def record(self) -> None:
         """Add a point to each task that runs, or has ended since the last look."""
         if self._clock.elapsed_s() >= self._watched_s + OLD_S - STEP_S / 2:
             await self._watch()

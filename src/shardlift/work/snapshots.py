@@ -154,14 +154,14 @@ class Snapshots:
         """Take automatic snapshots when they are due, until cancelled. `site`: only those of its clusters."""
         while True:  # the loop of the process, as the runner's
             try:
-                await self.look(site)
+                await self.take_due(site)
             except ShardliftError as error:
                 _log.warning("the database did not answer", error=error.message)
             await self._clock.sleep(_LOOK_S)
 
     @needs(Right.INTERNAL)
-    async def look(self, site: str | None = None) -> None:
-        """Take each automatic snapshot that is due now. The next look tries again what fails, or waits for a task."""
+    async def take_due(self, site: str | None = None) -> None:
+        """Take each automatic snapshot that is due now. The next call tries again what fails, or waits for a task."""
         for wanted in await self._kept.automatic(site):
             due = wanted.settings.last_due(self._clock.now())
             if due <= wanted.until:

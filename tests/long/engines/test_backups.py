@@ -264,7 +264,7 @@ async def test_no_way_deletes_a_snapshot_from_which_an_index_is_mounted(prod: Pr
 
     async def after_days(days: int) -> list[Any]:
         world.api.clock.forward(days * 86400)
-        await snapshots.look()
+        await snapshots.take_due()
         while any(one.seen.ended_at is None for one in await snapshots.list(world.cluster)):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
         return list(await snapshots.list(world.cluster))

@@ -23,13 +23,13 @@ def post_watched(client: Client, cluster: str, *path: str, body: Mapping[str, ob
     """Post to the cluster, and return the answer."""
     view = ActivityView(stderr())
 
-    def look() -> None:
+    def refresh() -> None:
         with suppress(ShardliftError):  # an older server has no such list
             view.show(client.get("clusters", cluster, "activities")["activities"])
 
     live = Live(get_renderable=view.render, console=view.console, transient=True)
     with live if view.console.is_terminal else nullcontext():
-        answer = client.post_slow("clusters", cluster, *path, body=body, meanwhile=look)
+        answer = client.post_slow("clusters", cluster, *path, body=body, meanwhile=refresh)
         view.end()
     return answer
 

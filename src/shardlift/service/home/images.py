@@ -37,11 +37,11 @@ class ImageFiles:
     async def pulled(self, images: Iterable[Image]) -> frozenset[str]:
         """Return the ids of those images whose verified archive or engine is here."""
 
-        def look() -> frozenset[str]:
+        def read() -> frozenset[str]:
             store = self._store()
             return frozenset(image.id for image in images if store.is_pulled(image))
 
-        return await asyncio.to_thread(look)
+        return await asyncio.to_thread(read)
 
     @needs(Right.PULL_IMAGES)
     async def pull(self, image: Image, report: Progress) -> None:
@@ -58,7 +58,7 @@ class ImageFiles:
     async def newer(self, images: Iterable[Image]) -> tuple[str, ...]:
         """Return the releases that the repository lists and these images lack, such as `opensearch:3.8.0`."""
 
-        def look() -> tuple[str, ...]:
+        def read() -> tuple[str, ...]:
             from shardlift.images.releases import listed_releases, newer_releases  # noqa: PLC0415  (as in `_store`)
 
             found = []
@@ -67,7 +67,7 @@ class ImageFiles:
                 found += [f"{engine}:{release}" for release in newer_releases(listed_releases(engine), known)]
             return tuple(found)
 
-        return await asyncio.to_thread(look)
+        return await asyncio.to_thread(read)
 
     @needs(Right.ADD_IMAGES)
     async def add(self, file: str, description: str | None) -> Image:
@@ -109,14 +109,14 @@ class ImageFiles:
     async def extras(self, images: Iterable[Image]) -> Mapping[str, tuple[str, ...]]:
         """Return the packages and plugins that Shardlift can send to hosts, by the id of their image."""
 
-        def look() -> Mapping[str, tuple[str, ...]]:
+        def read() -> Mapping[str, tuple[str, ...]]:
             there = {str(engine): Extras(self._settings.images_path).all(str(engine)) for engine in EngineKind}
             return {
                 image.id: tuple(name for version, name in there[str(image.engine)] if version == str(image.version))
                 for image in images
             }
 
-        return await asyncio.to_thread(look)
+        return await asyncio.to_thread(read)
 
     def _store(self) -> ImageStore:
         from shardlift.images.store import ImageStore  # noqa: PLC0415  (slow to import, and commands rarely need it)
