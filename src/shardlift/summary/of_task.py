@@ -368,7 +368,7 @@ class _Teller:
         error, remedy = str(row.evidence.get("error", "")), str(row.evidence.get("remedy", "remove the cause"))
         error = "" if cause_of(row) == _whole_cause(row) else error  # the sentence has a short cause already
         return tuple(todo) or (
-            Step("Remove the cause", names.message(f"{sentence(error) if error else ''} {sentence(remedy)}")),
+            Step("Remove the cause", names.message(" ".join(map(sentence, filter(None, (error, remedy)))))),
         )
 
     # it has ended

@@ -53,7 +53,9 @@ async def of_clusters(service: Service, clusters: Sequence[Cluster], fresh_s: fl
     """Ask all these clusters at once, unless a reading is younger than `fresh_s`. A silent one is not known yet."""
     tasks = await service.newest_tasks([one.id for one in clusters], brief=True)
     paths, releases = await service.upgrade_paths.running(), _Releases(service)
-    found = await asyncio.gather(*(_read(service, releases, one, tasks.get(one.id), fresh_s) for one in clusters))
+    await asyncio.gather(*(_ask(service, one, tasks.get(one.id), fresh_s) for one in clusters))
+    # Only now: while the process is busy with many clusters, the answers of the first ones can be late.
+    found = [_standing(service, releases, one, tasks.get(one.id)) for one in clusters]
     return [replace(one, path=paths[one.cluster.id]) if one.cluster.id in paths else one for one in found]
 
 
@@ -69,20 +71,25 @@ async def of_cluster(
     else:
         path = next((one for one in paths if one.number_of(task.id)), None)
     task = task if superseded else newest
-    found = replace(await _read(service, _Releases(service), cluster, task, fresh_s), path=path, superseded=superseded)
+    await _ask(service, cluster, task, fresh_s)
+    found = replace(_standing(service, _Releases(service), cluster, task), path=path, superseded=superseded)
     if found.trouble is not None:
         with suppress(ShardliftError):  # without the key, the summary says that the cluster cannot be asked
             found = replace(found, units=service.adoption.units(cluster))
     return found if task is None else replace(found, series=await series_of(service.store.database, task.id))
 
 
-async def _read(service: Service, releases: _Releases, cluster: Cluster, task: Task | None, fresh_s: float) -> Standing:
-    seen = Reading(service.clock.now())
+async def _ask(service: Service, cluster: Cluster, task: Task | None, fresh_s: float) -> None:
+    """Read the cluster, unless a reading is younger than `fresh_s` and than the task's last stop or start of a node."""
     if cluster.status is ClusterStatus.AVAILABLE:
         if task is not None:
             fresh_s = min(fresh_s, (service.clock.now() - last_turn(task)).total_seconds())
-        seen = await service.monitor.read(cluster, fresh_s=fresh_s)
-        cluster = service.adoption.as_it_runs(cluster, seen.nodes) if seen.nodes else cluster
+        await service.monitor.read(cluster, fresh_s=fresh_s)
+
+
+def _standing(service: Service, releases: _Releases, cluster: Cluster, task: Task | None) -> Standing:
+    seen = service.monitor.latest(cluster.id)
+    cluster = service.adoption.as_it_runs(cluster, seen.nodes) if seen.nodes else cluster
     target = None if task is None else releases.named(cluster, task.image_id)
     return Standing(cluster, seen, service.clock.now(), task, target, newer=releases.newer(cluster))
 

@@ -76,6 +76,12 @@ class Monitor:
         found = await self.kept(cluster.id, lambda last: self._read_cluster(cluster, last), fresh_s, patience_s)
         return found or Reading(self._clock.now())
 
+    def latest(self, cluster_id: str) -> Reading:
+        """Return the newest reading without asking the cluster. One that is a minute old does not count any more."""
+        kept = self._kept.get(cluster_id, _Kept())
+        found: Reading | None = kept.value if self._clock.elapsed_s() - kept.asked_s <= OLD_S else None
+        return found or Reading(self._clock.now())
+
     def level(self, cluster_id: str, until: datetime) -> Served | None:
         """Return the load of the ten minutes up to then, as far as this process has seen them."""
         loads = [load for at, load in self._spans.get(cluster_id) or () if until - _LEVEL < at <= until]
