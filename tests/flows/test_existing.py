@@ -188,7 +188,7 @@ def test_two_masters_are_too_few_and_a_single_node_needs_a_downtime(check) -> No
 def test_a_cluster_that_someone_upgraded_halfway_can_go_on(check) -> None:
     code, verdict, answer = check(RestCluster((Member("data-0", "3.4.0"), *THREE[1:])))
     assert (code, verdict) == (0, "books can go to OpenSearch 3.4.0, if you mind one thing on its hosts.")
-    assert "1. data-1, data-2: opensearch:3.4.0 does not start if these nodes keep their jvm.options" in answer
+    assert "Mind on the hosts:\nwarn: jvm_options_fit: data-1, data-2: " in answer
     assert answer.count("It is halfway there: 2 of 3 nodes to upgrade.") == 2, "on the terminal and on the page"
     assert "<td>data-1</td>" in answer
     assert "<td>data-0</td>" not in answer

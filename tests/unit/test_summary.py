@@ -73,10 +73,10 @@ def test_a_task_that_prepares_its_hosts_needs_nobody(capsys) -> None:
     one = with_row(one, 0, status=StepStatus.WAITING, begin=None, progress={})
     found = summary(one)
     assert (found.state, found.facts[0].answer) == (State.RUNNING, "No")
-    assert plain(found.detail) == "Now data-1 gets opensearch:3.4.0; data-2 rehearses."
+    assert plain(found.detail) == "Now the host of data-1 gets opensearch:3.4.0; the host of data-2 rehearses."
     assert (brief(one, may_act=True), task_state(one.task)) == (("", "Prepares its hosts"), "prepares")
     print_summary(SummaryDocument.model_validate(found).model_dump())
-    assert capsys.readouterr().out.startswith(f"books prepares its hosts for the upgrade.\nNow {ONE} gets")
+    assert capsys.readouterr().out.startswith(f"books prepares its hosts for the upgrade.\nNow the host of {ONE} gets")
     sink = io.StringIO()
     LineView(Console(file=sink, width=200)).show(document(one.task))
     assert sink.getvalue() == "waits for its hosts\n"

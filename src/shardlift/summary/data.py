@@ -62,12 +62,13 @@ class Fact:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A step that an operator must take. `command`: a command or a request to copy for it."""
+    """What an operator must do. `command`: a command or a request to copy for it. `rule`: that of its finding."""
 
     title: str
     text: str = ""
     command: str = ""
     actions: tuple[Action, ...] = ()
+    rule: str = ""
 
 
 @dataclass(frozen=True, slots=True)

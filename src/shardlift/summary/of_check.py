@@ -123,7 +123,9 @@ def _step(cluster: Cluster, found: Found, image: str) -> Step:
     remedy = "This request changes that:" if request else sentence(found["remedy"])
     words = Names(cluster).message(f"Seen: {found['evidence']}. {remedy}")
     action = _action(cluster, found, image) if cluster.id else None  # otherwise Shardlift has only read the cluster
-    return Step(_title(cluster, found), words, request[1] if request else "", (action,) if action else ())
+    return Step(
+        _title(cluster, found), words, request[1] if request else "", (action,) if action else (), found["rule"]
+    )
 
 
 def _action(cluster: Cluster, found: Found, image: str) -> Action | None:

@@ -135,7 +135,7 @@ class _Teller:
         waits, names = self.task.waits, self.standing.names
         assert waits is not None, "that is this phase"
         hosts = found if isinstance(found := waits.evidence.get("hosts"), dict) else {}
-        doing = [text("{} {}", names.one(host), what) for host, what in list(hosts.items())[:_HOSTS_MAX]]
+        doing = [text("the host of {} {}", names.one(node), what) for node, what in list(hosts.items())[:_HOSTS_MAX]]
         more = count(len(hosts) - len(doing), "more host works", "more hosts work") if len(hosts) > len(doing) else ""
         now = text("Now {}.", joined((*doing, more), "; ")) if hosts else names.message(f"It waits for {waits.reason}.")
         third = Fact("Nodes left", str(self._left), "None stops before all hosts are ready")

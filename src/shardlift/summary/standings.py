@@ -26,7 +26,7 @@ from shardlift.service.service import Service
 from shardlift.service.tasks.upgrade_types import targets
 from shardlift.store.time_series import series_of
 from shardlift.summary.standing import Standing, last_turn
-from shardlift.watching.monitor import FRESH_S, OLD_S, Reading
+from shardlift.watching.monitor import FRESH_S, OLD_S
 
 _EARLIER_MAX = 3
 

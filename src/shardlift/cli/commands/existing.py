@@ -66,18 +66,26 @@ def facts(report: Document) -> dict[str, str]:
     return found
 
 
+def by_heading(report: Document) -> dict[str, list[Document]]:
+    """Return the findings under their headings. The steps of the verdict say which warnings a person must mind."""
+    to_mind = {step["rule"] for step in (report.get("summary") or {}).get("steps", ())} if report["ok"] else set()
+    found: dict[str, list[Document]] = {"Fix first": [], "Mind on the hosts": [], "Good to know": []}
+    for one in report["findings"]:
+        warning = "Mind on the hosts" if one["rule"] in to_mind else "Good to know"
+        found["Fix first" if one["severity"] == "block" else warning].append(one)
+    return {title: findings for title, findings in found.items() if findings}
+
+
 def print_verdict(report: Document) -> None:
     """Print the verdict, then what to fix, what to know, the plan, its cost, and the verdict again."""
     console = stdout()
-    print_summary(report.get("summary"), steps=report["ok"])  # what blocks has its own heading
+    print_summary(report.get("summary"), steps=False)  # the findings have more
     for refusal in report["refused"]:
         console.print(f"not read: {printable(refusal)}", markup=False)
-    for severity, title in (("block", "Fix first"), ("warn", "Good to know")):
-        found = [finding for finding in report["findings"] if finding["severity"] == severity]
-        if found:
-            console.print(f"{title}:", markup=False)
-            print_findings(found)
-            console.print()
+    for title, found in by_heading(report).items():
+        console.print(f"{title}:", markup=False)
+        print_findings(found)
+        console.print()
     if report["forecast"] is not None:
         console.print("Plan:", markup=False)
         print_forecast(report["forecast"], report["plan"])
@@ -99,6 +107,7 @@ def write_report(report: Document, file: Path) -> None:
         verdict=verdict_of(report),
         detail=(report.get("summary") or {}).get("detail"),
         facts=facts(report),
+        findings=by_heading(report),
         size=size,
         at=f"{datetime.now(UTC):%Y-%m-%d %H:%M} UTC",
         version=shardlift.__version__,  # only now, because a checkout asks git for it

@@ -285,6 +285,7 @@ class NextStepDocument(Document):
     text: Text = Field(description="More about it; may be empty")
     command: Text = Field(description="A command or a request to copy; may be empty")
     actions: list[OfferDocument] = Field(description="What Shardlift can do for it")
+    rule: str = Field(description="In the verdict of a check: the rule whose finding it is; else empty")
 
 
 class FactDocument(Document):
