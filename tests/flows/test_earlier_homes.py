@@ -19,6 +19,7 @@ from shardlift.model import NewHost, SnapshotState, TaskStatus, UpgradePath, Upg
 from shardlift.server.backends import open_home_service
 from shardlift.service.home.profile import read_credentials
 from shardlift.service.service import Service
+from shardlift.store.jobs import JobStore
 from tests.support.databases.old_homes import HOMES, unpack
 
 STRATEGIES = ("auto", "in-place", "drain", "surge")
@@ -150,7 +151,7 @@ async def test_a_group_goes_on_in_its_order_and_with_its_options(fast_home: Path
         first, second = [await _arrived(service, name, OS_3) for name in ("group-1", "group-2")]
         assert first.ended_at is not None
         assert first.ended_at <= (await service.task(second.task_id or "")).created_at
-        assert second.batch_size == 2
+        assert (await JobStore(service.store.database).get(second.id)).request.batch_size == 2
         for path in (first, second):
             taken = await service.snapshots.list(await service.cluster(path.cluster_id))
             assert [(one.seen.name, one.seen.state) for one in taken] == [

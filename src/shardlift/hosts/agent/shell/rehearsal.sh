@@ -38,7 +38,7 @@ rehearse() {
     mkdir -p "$STATE"
     rehearsal_possible
     # One whose caller has left goes on. Its end would remove our files, and its success spares us the work.
-    exec 7>"$REHEARSED.lock"
+    exec 7<"$STATE"
     flock -w $((REHEARSAL_SECONDS + 60)) 7 || fail "another rehearsal does not end on this host" "see which with ps, and end it"
     systemctl stop 'shardlift-rehearsal-*' 2>/dev/null # of an agent that was killed
     rm -rf "$REHEARSAL"
