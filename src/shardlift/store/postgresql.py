@@ -21,7 +21,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, create_async_en
 
 from shardlift.errors import BusyError, UsageError
 from shardlift.store import schema
-from shardlift.store.database import Database, StalledError, StoreError
+from shardlift.store.database import STALL_S, Database, StalledError, StoreError
 from shardlift.store.tables import audit_chain, metadata
 
 _log = structlog.get_logger(__name__)
@@ -70,7 +70,9 @@ _OTHERS = (
 )
 # A process that freezes while it writes must not stop the others for longer than their leases last.
 _WRITE_ROWS = "SELECT pg_notify('shardlift', %s), set_config('idle_in_transaction_session_timeout', '4s', true)"
-_WRITE = f"{_WRITE_ROWS}, pg_advisory_xact_lock({_LOCKS}, {_WRITING})"
+# Requests write alone. They wait for a stall to pass, because nobody would repeat them.
+_PATIENT = f"set_config('lock_timeout', '{STALL_S:.0f}s', true)"
+_WRITE = f"{_WRITE_ROWS}, {_PATIENT}, pg_advisory_xact_lock({_LOCKS}, {_WRITING})"
 
 
 def parameters(url: str) -> str:
@@ -165,7 +167,7 @@ class PostgresqlDatabase(Database):
     async def write(self, *, alone: bool = True, urgent: bool = False) -> AsyncIterator[AsyncConnection]:
         with _StoreErrors():
             engine = self._urgent if urgent else self._engine
-            async with asyncio.timeout(_ANSWER_S), engine.begin() as connection:
+            async with asyncio.timeout(STALL_S if alone else _ANSWER_S), engine.begin() as connection:
                 await connection.exec_driver_sql(_WRITE if alone else _WRITE_ROWS, (self._name,))
                 yield connection
         self._mark += 1
@@ -279,7 +281,7 @@ class _StoreErrors:
             ) from None
         # Callers handle all other errors, such as a violated constraint.
         if isinstance(cause, TimeoutError):
-            raise StalledError(f"the database did not answer within {_ANSWER_S} s", remedy=_REMEDY) from error
+            raise StalledError("the database did not answer in time", remedy=_REMEDY) from error
         if isinstance(cause, psycopg.errors.LockNotAvailable):
             raise StalledError(f"the database reports an error: {_sentence(cause)}", remedy=_REMEDY) from error
         if isinstance(

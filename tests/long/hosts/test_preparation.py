@@ -30,14 +30,14 @@ _NOWHERE = {"settings": {"index.routing.allocation.require._name": "nobody"}}
 
 def a_red_cluster_is_refused_without_a_word_to_its_hosts(books: Books, home: Path) -> None:
     books.call("PUT", "/red?wait_for_active_shards=0", _NOWHERE).raise_for_status()
-    logs = {file: file.read_bytes() for file in home.rglob("*.jsonl")}
-    assert logs, "the log of commands on hosts"
+    log = home / "host-commands" / "ssh.log"
+    before = log.read_text()
     begun_s = time.monotonic()
     assert "cluster_healthy" in refused(home, "upgrade", "books", "--to", _TARGET, "--json")
     refused_s = time.monotonic()
     refused(home, "check", books.url, "--user", LOGIN[0], "--ca", str(books.ca), "--to", _TARGET)
     print(f"refused after {refused_s - begun_s:.1f} s; check URL took {time.monotonic() - refused_s:.1f} s")
-    assert {file: file.read_bytes() for file in home.rglob("*.jsonl")} == logs
+    assert log.read_text() == before
     books.call("DELETE", "/red").raise_for_status()
 
 

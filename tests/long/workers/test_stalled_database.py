@@ -1,0 +1,63 @@
+"""A real database that takes no write for 15 s only delays requests, jobs and tasks. Trials try each moment."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+from collections.abc import Awaitable
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from shardlift.background.loops import working
+from shardlift.config.settings import Settings
+from shardlift.model import InstanceType, Simulation, TaskStatus, UpgradePathStatus
+from shardlift.model.requests import CreateCluster, NodeGroup, UpgradeRequest
+from shardlift.server.backends import open_home_service
+from shardlift.store.tables import metadata
+from tests.support.databases.fleet import NEW, witnessed
+from tests.support.databases.postgresql import running
+
+_STALL_S = 15
+
+
+async def stalled(settings: Settings, work: Awaitable[object]) -> None:
+    """Lock the database, begin the work, and unlock the database after a while."""
+    if settings.database_url:
+        other = psycopg.connect(settings.database_url)
+        lock = f"LOCK TABLE {', '.join(metadata.tables)} IN EXCLUSIVE MODE"
+    else:
+        other, lock = sqlite3.connect(settings.database_path, timeout=60, check_same_thread=False), "BEGIN IMMEDIATE"
+    with closing(other):
+        await asyncio.to_thread(other.execute, lock)
+        begun = asyncio.ensure_future(work)
+        await asyncio.sleep(_STALL_S)
+    await begun
+
+
+@pytest.mark.parametrize("kind", ["sqlite", "postgresql"])
+async def test_a_path_only_takes_longer(fast_home: Path, kind: str) -> None:
+    with ExitStack() as stack:
+        url = witnessed(stack.enter_context(running())) if kind == "postgresql" else ""
+        settings = Settings(home=fast_home, database_url=url)
+        async with open_home_service(settings, role="serve") as service, working(service):
+            project, paths = (await service.create_project("p")).project_id, service.upgrade_paths
+            nodes, data = (NodeGroup(InstanceType.ESS, 3),), Simulation(data_bytes=2**30, indices=2, speed=10)
+            cluster = await service.create_cluster(
+                CreateCluster(project, "books", "opensearch:1.3.20", nodes, driver="sim", simulation=data)
+            )
+            await stalled(settings, paths.begin(cluster, UpgradeRequest(cluster.id, NEW), reindex=True))
+            task_id = (await paths.newest(cluster)).task_id
+            while not (await service.task(task_id)).completed:
+                await service.clock.sleep(0.1)
+            await stalled(settings, service.resume(task_id))
+            while "new indices" not in ((await paths.newest(cluster)).waiting_for or ""):
+                await service.clock.sleep(0.1)
+            await stalled(settings, paths.resume(cluster))
+            while (path := await paths.newest(cluster)).status is UpgradePathStatus.RUNNING:
+                assert path.look_at is None, path.waiting_for
+                await service.clock.sleep(0.1)
+            tasks = (await service.tasks(cluster.id)).items
+            assert [(task.status, task.execute_times) for task in tasks] == [(TaskStatus.SUCCESS, 1)] * 2
