@@ -153,8 +153,9 @@ def answers(run: Callable[[Sequence[str]], int]) -> dict[str, dict[str, Any]]:
         try:
             for line in SCRIPT.strip().splitlines():
                 code, document = _run(run, [task if word == "TASK" else word for word in line.split()])
-                begun = document.get("hops", [document])[0]  # a path begins with its first hop
-                task = begun.get("task_id") or task if line.startswith("upgrade") else task
+                if line.startswith("upgrade"):
+                    begun = document.get("hops", [document])[0]  # a path begins with its first hop
+                    task = begun.get("task_id") or task
                 found[line] = {"code": code, "fields": sorted(fields(document))}
         finally:
             os.environ.clear()
