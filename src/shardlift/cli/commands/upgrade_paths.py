@@ -65,7 +65,7 @@ def abort(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
 
 def upgrade_path_or_none(client: Client, ref: str, body: Document) -> Document | None:
     """Return the upgrade path to offer. None if one upgrade is enough, or if no upgrade path leads to the target."""
-    if not body["via"] and client.get("clusters", ref, states=False, to=body["image"]).get("hops") == 1:
+    if not body["via"] and client.get("clusters", ref, states=False, to=body["image"]).get("hops_needed") == 1:
         return None
     say(f"looking for an upgrade path to {body['image']} ...")
     try:
@@ -74,7 +74,7 @@ def upgrade_path_or_none(client: Client, ref: str, body: Document) -> Document |
         if body["via"]:
             raise
         return None
-    return path if body["via"] or len(path["hops"]) > 1 else None  # an older server has not said `hops`
+    return path if body["via"] or len(path["hops"]) > 1 else None  # an older server lacks `hops_needed`
 
 
 def upgrade_by_path(

@@ -345,7 +345,9 @@ class ClusterDocument(Document):
     summary: SummaryDocument | None = Field(
         default=None, description="How it stands; null in lists and without `states`"
     )
-    hops: int | None = Field(default=None, description="How many upgrades lead to the image `to`; null without it")
+    hops_needed: int | None = Field(
+        default=None, description="How many upgrades lead to the image `to`; null without it"
+    )
 
     @classmethod
     def of(

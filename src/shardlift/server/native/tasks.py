@@ -81,7 +81,7 @@ async def show_cluster(
     """Each node has its process and the version that it reports. Spare nodes are there too."""
     service, cluster = found.service, found.cluster
     made = await _with_states(service, cluster) if states else ClusterDocument.of(cluster)
-    made.hops = None if to is None else standings.hops_to(service, cluster, to)
+    made.hops_needed = None if to is None else standings.hops_to(service, cluster, to)
     return made
 
 
