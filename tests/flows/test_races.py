@@ -54,7 +54,7 @@ async def _abort_at(lab: Lab, moment: int) -> None:
         await turns(moment)
         await paths.abort(lab.cluster)
 
-    await asyncio.gather(paths.look(), abort())
+    await asyncio.gather(lab.advance(), abort())
     assert (await paths.newest(lab.cluster)).status is UpgradePathStatus.ABORTED, moment
     newest = (await lab.service.tasks(lab.cluster.id)).items[0]
     assert newest.status is not TaskStatus.RUNNING or newest.aborting, moment

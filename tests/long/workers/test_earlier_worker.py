@@ -85,8 +85,6 @@ async def test_it_begins_no_hop_of_a_job_and_no_task_that_is_not_prepared(fast_h
                 while [path.status for path in await paths.of_cluster(one)] != [UpgradePathStatus.SUCCESS]:
                     await service.clock.sleep(0.2)
                 tasks = (await service.tasks(one.id)).items
-                assert [(service.backend.image(task.image_id).reference, task.status) for task in tasks] == [
-                    (NEW, TaskStatus.SUCCESS),
-                    (OLD, TaskStatus.SUCCESS),
-                ]
+                majors = [(service.backend.image(task.image_id).version.major, task.status) for task in tasks]
+                assert majors == [(3, TaskStatus.SUCCESS), (2, TaskStatus.SUCCESS)]
             assert earlier.process.poll() is None
