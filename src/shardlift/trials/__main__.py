@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import hashlib
 import os
+import re
 import sys
 import tempfile
 import time
@@ -19,6 +20,7 @@ from shardlift.trials.scenario import draw
 from shardlift.trials.trial import Verdict, make_template, run_trial
 
 _SHOWN_MAX = 10
+_RANDOM_ID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -74,7 +76,8 @@ def _many(seeds: range, jobs: int, digests: TextIO) -> int:
     virtual_s, kills = 0.0, 0
     with _home() as home:
         for verdict in trials(seeds, home, jobs):
-            print(verdict.seed, hashlib.sha256("\n".join(verdict.transcript).encode()).hexdigest(), file=digests)
+            transcript = _RANDOM_ID.sub("ID", "\n".join(verdict.transcript))
+            print(verdict.seed, hashlib.sha256(transcript.encode()).hexdigest(), file=digests)
             outcomes[verdict.outcome] += 1
             virtual_s += verdict.virtual_s
             kills += verdict.kills
