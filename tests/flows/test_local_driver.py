@@ -340,3 +340,14 @@ def test_the_signal_mask_and_handlers_of_the_starter_do_not_reach_the_engine() -
     thread = threading.Thread(target=asyncio.run, args=(run(),))
     thread.start()
     thread.join()
+
+
+async def test_a_request_can_leave_a_download_behind() -> None:
+    async with host_with() as host:
+        with host.store._exclusive(host.target):  # as a download that takes long
+            preparing = asyncio.create_task(host.driver.prepare(host.target))
+            await asyncio.sleep(0)
+            preparing.cancel()
+            ended, _ = await asyncio.wait({preparing}, timeout=30)
+        assert ended
+        await host.driver.prepare(host.target)

@@ -8,6 +8,7 @@ from contextlib import closing
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -16,11 +17,12 @@ from shardlift.model import EngineKind, Strategy, Task, TaskStatus, UpgradePathS
 from shardlift.model.requests import PolicyChange, UpgradeRequest
 from shardlift.simulator.build import sim_image
 from shardlift.store.store import Store
+from shardlift.work.admission import Admission
 from shardlift.work.runner import Runner
 from tests.support.clusters.worlds import Lab
 
 ES_710, OS_1, OS_2 = sim_image("7.10.2", EngineKind.ELASTICSEARCH), sim_image("1.3.20"), sim_image("2.19.4")
-MOMENTS = range(0, 40, 5)
+MOMENTS = (-1, *range(0, 40, 5))
 
 
 async def turns(count: int) -> None:
@@ -34,6 +36,7 @@ async def test_no_hop_goes_on_after_the_abort_of_its_upgrade_path(lab: Lab, tmp_
     request = UpgradeRequest(lab.cluster.id, OS_2.reference, strategy=Strategy.IN_PLACE)
     await lab.service.upgrade_paths.begin(lab.cluster, request, (OS_1.reference,))
     await lab.drive()  # the first hop is done, and the next one begins
+    hops = set()
     for moment in MOMENTS:
         home = tmp_path / str(moment)
         home.mkdir(mode=0o700)
@@ -44,13 +47,24 @@ async def test_no_hop_goes_on_after_the_abort_of_its_upgrade_path(lab: Lab, tmp_
         ):
             now.backup(copy)
         async with lab.on_home(home) as same:
-            await _abort_at(same, moment)
+            hops.add(await _abort_at(same, moment))
+    assert hops == {1, 2}, "some aborts come before the hop, and some after it"
 
 
-async def _abort_at(lab: Lab, moment: int) -> None:
-    paths = lab.service.upgrade_paths
+async def _abort_at(lab: Lab, moment: int) -> int:
+    """Abort at once, or so many turns after the plan of the next hop has been made."""
+    planned, admission = asyncio.Event(), lab.service.admission
+
+    class Watched(Admission):
+        def _task(self, *words: Any) -> Task:
+            planned.set()
+            return super()._task(*words)
+
+    lab.service.admission, paths = Watched(**vars(admission)), lab.service.upgrade_paths
 
     async def abort() -> None:
+        if moment >= 0:
+            await planned.wait()
         await turns(moment)
         await paths.abort(lab.cluster)
 
@@ -58,6 +72,7 @@ async def _abort_at(lab: Lab, moment: int) -> None:
     assert (await paths.newest(lab.cluster)).status is UpgradePathStatus.ABORTED, moment
     newest = (await lab.service.tasks(lab.cluster.id)).items[0]
     assert newest.status is not TaskStatus.RUNNING or newest.aborting, moment
+    return (await paths.newest(lab.cluster)).begun
 
 
 async def test_a_task_does_not_wait_for_a_window_that_someone_removes(lab: Lab) -> None:

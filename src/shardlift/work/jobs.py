@@ -78,16 +78,16 @@ class Jobs:
             error = ShardliftError(message, remedy="see that log, and report it")
         if job.kind is JobKind.UPGRADE:
             return await _wait(ctx, job, Wait(WaitKind.OTHER, error.message, until=ctx.in_s(AGAIN_S)))
+        await self._record(job, error.code)  # first, because a command ends as soon as it sees the failure
         await ctx.journal.job_failed(job.id, error.as_dict())
-        await self._record(job, error.code)
         return await self._give_up(ctx, replace(job, error=error.as_dict()))
 
     async def _give_up(self, ctx: JobContext, job: Job) -> None:
         """End the job once all its indices accept writes. If the cluster refuses that, the runner tries again."""
         await give_up_rebuilds(ctx, job)
-        await _end(ctx, job, JobStatus.FAILED if job.error else JobStatus.ABORTED)
         if not job.error:
             await self._record(job, ShardliftError.code)
+        await _end(ctx, job, JobStatus.FAILED if job.error else JobStatus.ABORTED)
 
     async def _record(self, job: Job, code: str) -> None:
         """Add the failure to the audit log, which has the request already."""

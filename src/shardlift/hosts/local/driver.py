@@ -63,7 +63,8 @@ class LocalDriver(AgentDriver, Provisioner):
             self._store.pull(image)
             self._store.unpack(image)
 
-        await in_thread(work)
+        # A cancelled call does not wait for the download. That touches no node, and the next call waits for its lock.
+        await asyncio.shield(in_thread(work))
 
     async def image_ready(self, image: Image, node: Node | None = None) -> bool:
         del node  # all nodes share this machine
