@@ -21,6 +21,7 @@ from shardlift.store.journal import Journal
 from tests.remedies.reading import commands
 from tests.support.clusters.adopted_nodes import NAMES, FakeCluster, start
 from tests.support.clusters.engine_servers import unused_url
+from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 from tests.support.clusters.samples import make_image, make_task
 
 Command = Callable[..., tuple[int, Any, str]]
@@ -251,3 +252,9 @@ async def test_nodes_of_an_adopted_cluster_move_to_its_spare_hosts(
         assert access_of(keys, service.backend.relocated(moved, node.name, host.source, host)).urls == by_name.urls
         assert moved.node(node.name).url == f"http://10.9.9.9:{node.http_port}"
         assert not service.spare_hosts.of(moved), "h9 has a node now"
+
+
+def test_a_node_without_http_is_named(shardlift: Command) -> None:
+    with serving(RestCluster((Member("data-0"),))) as url:
+        code, _, err = shardlift("cluster", "adopt", "prod", url)
+    assert (code, "no HTTP address of data-0" in " ".join(err.split())) == (2, True), err

@@ -128,3 +128,10 @@ def test_only_a_canary_that_is_known_to_be_empty_is_called_harmless() -> None:
         return "harms nothing" in summary(with_row(one, SubStep.CLUSTER_REJOIN, progress=asked.as_progress())).detail
 
     assert (harmless(copies_held=0), harmless(copies_held=2), harmless()) == (True, False, False)
+
+
+def test_an_aborted_task_still_needs_the_person_who_has_its_node() -> None:
+    waits = Wait(WaitKind.HOST, "the node to come back", {"task_id": "t"})
+    one = standing(SubStep.NODE_REPLACEMENT, aborting=True)
+    assert task_state(one.task) == "running"
+    assert task_state(with_row(one, SubStep.NODE_REPLACEMENT, progress=waits.as_progress()).task) == "waits_for_person"

@@ -67,8 +67,8 @@ def phase_of(task: Task) -> Phase:
 
 
 def _running(task: Task) -> Phase:
-    if task.aborting:
-        return Phase.ENDS
+    if task.aborting:  # it ends only once a person has brought their node back
+        return Phase.BY_HAND if task.waits is not None and task.waits.kind is WaitKind.HOST else Phase.ENDS
     if task.paused and task.at_rest:
         return Phase.PAUSED
     if task.waits is not None and task.waits.kind in _WAITS:

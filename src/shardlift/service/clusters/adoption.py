@@ -25,6 +25,7 @@ from shardlift.store.leases import Held, Lease, despite_late_renewals
 from shardlift.store.store import Store, require_idle
 from shardlift.system.clock import Clock
 from shardlift.text.printed import command, named
+from shardlift.text.readable import some
 
 if TYPE_CHECKING:  # slow to import
     from shardlift.hosts.agent.systemd import EngineFound
@@ -104,6 +105,11 @@ class Adoption:
             members, places = await engine.nodes(), await engine.places()
             settings = await engine.settings(defaults=True)
         scheme = "https" if access.urls[0].startswith("https:") else "http"
+        if closed := [member.name for member in members if not places.get(member.name, ("",))[0]]:
+            raise UsageError(
+                f"Shardlift cannot ask each node itself: there is no HTTP address of {some(closed)}",
+                remedy="remove `http.enabled: false` from their settings, restart them, then try again",
+            )
         urls = {member.name: f"{scheme}://{places[member.name][0]}" for member in members}
         other = None
         if before is not None and (evidence := self._difference(before, access.cluster_uuid, urls)):
