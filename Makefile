@@ -72,6 +72,7 @@ test-ssh: $(STAMP) ## one real upgrade of three hosts over SSH by apt, with a cr
 test-long: ## all that make test, test-docs, test-page and test-ssh leave out: hours
 	@$(MAKE) --keep-going test-lowest test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients
 	@$(MAKE) sim SEEDS=2300
+	@$(MAKE) sim SEEDS=500 ARGS="--first 1000000"
 
 test-alerts: $(STAMP) ## each alert fires when a simulated upgrade gets into its state, and no other alert does
 	@$(PYTEST) tests/long/alerts -n auto $(ARGS)
@@ -127,7 +128,7 @@ check: $(STAMP) ## format, lint, types, layers, what may be committed
 serve: $(STAMP) ## the API and the runner, in the foreground
 	@$(BIN)/shardlift serve $(ARGS)
 
-sim: $(STAMP) ## simulated upgrades under faults (SEEDS=2000, or SEED=17 to repeat one with its transcript)
+sim: $(STAMP) ## simulated upgrades under faults (SEEDS=2000, or SEED=17 to repeat one with its transcript; ARGS="--first 1000000" for paths)
 	@$(BIN)/python -m shardlift.trials $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),200)) $(ARGS)
 
 bench-moves: $(STAMP) ## bytes and time of each strategy and of plain scripts, simulated and real (ARGS="--simulated 10 --real 3")

@@ -13,9 +13,8 @@ import pytest
 import structlog
 
 from shardlift.trials.__main__ import main
-from shardlift.trials.pool import silence, trials
-from shardlift.trials.scenario import draw
-from shardlift.trials.trial import make_template, run_trial
+from shardlift.trials.pool import run_trial, silence, trials
+from shardlift.trials.trial import make_template
 from tests.support.clusters.mutations import MUTATIONS
 
 # For each bug, a seed that finds it.
@@ -56,13 +55,13 @@ def template() -> Iterator[Path]:
 @pytest.mark.parametrize("bug", sorted(MUTATIONS))
 def test_planted_bug_is_found(bug: str, template: Path) -> None:
     with MUTATIONS[bug]():
-        verdict = run_trial(draw(FOUND_BY[bug]), template.parent, template)
+        verdict = run_trial(FOUND_BY[bug], template.parent, template)
     assert verdict.violations, f"the seed {FOUND_BY[bug]} no longer finds it"
 
 
 def test_a_seed_always_gives_the_same_trial(template: Path) -> None:
     """Also in another process, which has another order of sets."""
-    mine = run_trial(draw(22), template.parent, template)
+    mine = run_trial(22, template.parent, template)
     assert mine.outcome == "SUCCESS"
     assert [*trials([22], template.parent, 1)] == [mine]
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
-import threading
 from contextlib import closing
 
 import pytest
@@ -147,13 +146,10 @@ async def test_a_long_lock_of_the_database_does_not_keep_the_lease(lab: Lab) -> 
     leases = lab.service.leases
     lease = await leases.claim(lab.cluster.id)
     assert lease is not None
-    other = sqlite3.connect(lab.service.settings.database_path, isolation_level=None, check_same_thread=False)
-    unlock = threading.Timer(6, other.rollback)
+    other = sqlite3.connect(lab.service.settings.database_path, isolation_level=None)
     async with leases.kept(lease, 2):
         other.execute("BEGIN IMMEDIATE")
-        unlock.start()
-    unlock.join()
-    other.close()
+        asyncio.get_running_loop().call_later(6, other.close)
     assert await leases.claim(lab.cluster.id) is not None
 
 

@@ -215,7 +215,7 @@ def test_a_verdict_counts_in_words_and_shows_what_stops_a_node() -> None:
         "off",
         "seen",
         request,
-        FindingTag.SHARDLIFT_CAN_ENABLE_ALLOCATION,
+        FindingTag.ALLOCATION_CAN_BE_ENABLED,
     )
     found = verdict(by_hand, "go", [off], ())
     assert found.sentence == "books cannot go yet. Fix one thing first"

@@ -103,6 +103,8 @@ async def names_in(world: World) -> dict[str, str]:
 
 async def add_cluster_over_ssh(world: World) -> Cluster:
     cluster = replace(make_cluster(world.mine.project_id, world.target, "far"), driver="ssh")
+    nodes = tuple(replace(node, rest_url=f"http://{node.address}:9200") for node in cluster.nodes)
+    cluster = replace(cluster, nodes=nodes)  # as after an adoption: their addresses are not ours to give out
     access = Access((), ssh=SshLogin(None, None, {node.name: "opensearch" for node in cluster.nodes}))
     sealed = seal_access(Encryption(world.service.settings.master_key_path), cluster, access)
     await world.service.store.add_cluster(cluster := replace(cluster, access=sealed))

@@ -17,8 +17,8 @@ class FindingTag(StrEnum):
     """What the verdict of a check must know about a finding, besides its rule and its severity."""
 
     NODE_WOULD_NOT_START = "node_would_not_start"
-    SHARDLIFT_CAN_TAKE_SNAPSHOT = "shardlift_can_take_snapshot"
-    SHARDLIFT_CAN_ENABLE_ALLOCATION = "shardlift_can_enable_allocation"
+    SNAPSHOT_POSSIBLE = "snapshot_possible"
+    ALLOCATION_CAN_BE_ENABLED = "allocation_can_be_enabled"
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,11 +19,17 @@ from shardlift.simulator.world import World
 class SimBackend(Backend):
     """One world and a fixed set of images. Every call passes `interceptor`."""
 
-    def __init__(self, world: World, images: tuple[Image, ...], interceptor: Interceptor | None = None) -> None:
+    def __init__(
+        self,
+        world: World,
+        images: tuple[Image, ...],
+        interceptor: Interceptor | None = None,
+        driver: SimDriver | None = None,
+    ) -> None:
         self.world = world
         self._images = images
         self._interceptor = interceptor or NoInterceptor()
-        self._driver = SimDriver(world, self._interceptor)
+        self._driver = driver or SimDriver(world, self._interceptor)
 
     def engine(self, cluster: Cluster) -> Engine:
         adopted = {node.name: node.address for node in cluster.nodes if node.rest_url is not None}

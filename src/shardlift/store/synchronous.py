@@ -18,9 +18,14 @@ from sqlalchemy.util.concurrency import in_greenlet
 
 
 class Gate(Protocol):
-    """Its methods run before each statement and after each commit. They can raise, to simulate a killed process."""
+    """Its methods run before each statement and after each commit. They can raise, to simulate a killed process.
+
+    `locking` comes before the statement with which a transaction takes the right to write.
+    """
 
     def before(self) -> None: ...
+
+    def locking(self) -> None: ...
 
     def committed(self) -> None: ...
 
@@ -29,6 +34,9 @@ class OpenGate:
     """A gate that does nothing."""
 
     def before(self) -> None:
+        """Do nothing."""
+
+    def locking(self) -> None:
         """Do nothing."""
 
     def committed(self) -> None:
@@ -79,7 +87,10 @@ class _Cursor(sqlite3.Cursor):
         return self._run(super().executemany, arguments)
 
     def _run(self, statement: Any, arguments: tuple[Any, ...]) -> _Cursor:
-        self.connection.gate.before()  # type: ignore[attr-defined]  # it is ours
+        gate: Gate = self.connection.gate  # type: ignore[attr-defined]  # it is ours
+        if arguments[0] == "BEGIN IMMEDIATE":
+            gate.locking()
+        gate.before()
         statement(*arguments)
         if in_greenlet():
             await_only(_NOTHING)  # SQLAlchemy refuses a statement that awaits nothing

@@ -129,10 +129,10 @@ def _step(cluster: Cluster, found: Found, image: str) -> Step:
 
 
 def _action(cluster: Cluster, found: Found, image: str) -> Action | None:
-    if found["tag"] == FindingTag.SHARDLIFT_CAN_TAKE_SNAPSHOT:
+    if found["tag"] == FindingTag.SNAPSHOT_POSSIBLE:
         how = command("shardlift snapshot create {}", cluster.name)
         return Action(ActionKind.TAKE_SNAPSHOT, "Take a snapshot", how, cluster_id=cluster.id)
-    if found["tag"] == FindingTag.SHARDLIFT_CAN_ENABLE_ALLOCATION:
+    if found["tag"] == FindingTag.ALLOCATION_CAN_BE_ENABLED:
         return Action(ActionKind.ENABLE_ALLOCATION, "Send this request", cluster_id=cluster.id, image=image)
     if found["rule"] == "index_compatible" and image:
         how = command("shardlift reindex {} --for {}", cluster.name, image)

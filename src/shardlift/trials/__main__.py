@@ -15,9 +15,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TextIO
 
-from shardlift.trials.pool import silence, trials
-from shardlift.trials.scenario import draw
-from shardlift.trials.trial import Verdict, make_template, run_trial
+from shardlift.trials.pool import run_trial, silence, trials
+from shardlift.trials.trial import Verdict, make_template
 
 _SHOWN_MAX = 10
 _RANDOM_ID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -61,7 +60,7 @@ def _home() -> Iterator[Path]:
 
 def _one(seed: int) -> int:
     with _home() as home:
-        verdict = run_trial(draw(seed), home, make_template(home))
+        verdict = run_trial(seed, home, make_template(home))
     print("\n".join(verdict.transcript))
     print(f"seed {seed}: {verdict.outcome} after {verdict.virtual_s:.0f} virtual s, {verdict.kills} crashes")
     for violation in verdict.violations:

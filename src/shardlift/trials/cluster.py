@@ -7,12 +7,12 @@ import uuid
 from collections.abc import Callable
 from datetime import datetime
 
-from shardlift.model import Cluster, ClusterStatus, InstanceType, Node, Strategy
+from shardlift.model import Cluster, ClusterStatus, Image, InstanceType, Node, Strategy
 from shardlift.simulator.build import build_world, sim_image
 from shardlift.simulator.parts import IndexSpec
 from shardlift.simulator.world import World
 from shardlift.system.clock import Clock
-from shardlift.trials.scenario import Scenario
+from shardlift.trials.scenario import IndexDraw, Scenario
 
 PROJECT = "trial"
 
@@ -21,7 +21,7 @@ OLD, TARGET = sim_image("2.19.4"), sim_image("3.4.0")
 IMAGES = (OLD, TARGET)
 
 
-def model_cluster(scenario: Scenario, now: Callable[[], datetime]) -> Cluster:
+def model_cluster(scenario: Scenario, now: Callable[[], datetime], image: Image = OLD) -> Cluster:
     """Return Shardlift's record. Its ids come from the seed, so that a trial can be repeated exactly."""
     dice = random.Random(scenario.seed ^ 0x1D5)  # noqa: S311  (repeatable on purpose)
     cluster_id = _id(dice)
@@ -36,7 +36,7 @@ def model_cluster(scenario: Scenario, now: Callable[[], datetime]) -> Cluster:
             address=f"127.77.0.{at}",
             http_port=9200,
             transport_port=9300,
-            image_id=OLD.id,
+            image_id=image.id,
         )
         for at, drawn in enumerate(scenario.nodes, 1)
     )
@@ -44,9 +44,9 @@ def model_cluster(scenario: Scenario, now: Callable[[], datetime]) -> Cluster:
         id=cluster_id,
         project_id=PROJECT,
         name="trial",
-        engine=OLD.engine,
-        version=OLD.version,
-        image_id=OLD.id,
+        engine=image.engine,
+        version=image.version,
+        image_id=image.id,
         driver="sim",
         strategy=Strategy.DRAIN,
         status=ClusterStatus.AVAILABLE,
@@ -65,7 +65,7 @@ def simulated(scenario: Scenario, cluster: Cluster, clock: Clock) -> World:
             primaries=drawn.primaries,
             replicas=drawn.replicas,
             copy_bytes=drawn.copy_bytes,
-            settings=_settings(drawn.expand, segments=drawn.segments),
+            settings=_settings(drawn),
         )
         for drawn in scenario.indices
     ]
@@ -91,9 +91,10 @@ def _load_changes(world: World, name: str, load: float | None) -> Callable[[], s
     return change
 
 
-def _settings(expand: str, *, segments: bool) -> dict[str, str]:
-    settings = {} if expand == "false" else {"index.auto_expand_replicas": expand}
-    return settings | ({"index.replication.type": "SEGMENT"} if segments else {})
+def _settings(index: IndexDraw) -> dict[str, str]:
+    settings = {} if index.expand == "false" else {"index.auto_expand_replicas": index.expand}
+    settings |= {"index.routing.allocation.exclude._name": index.not_on} if index.not_on else {}
+    return settings | ({"index.replication.type": "SEGMENT"} if index.segments else {})
 
 
 def _type(roles: tuple[str, ...]) -> InstanceType:

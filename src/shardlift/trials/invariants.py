@@ -7,8 +7,9 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
-from shardlift.model import AWARE_OF, StepStatus, Task, TaskStatus
+from shardlift.model import AWARE_OF, Plan, StepStatus, Task, TaskStatus
 from shardlift.simulator.parts import Copy
 from shardlift.simulator.world import World
 from shardlift.trials.process import Process
@@ -45,7 +46,7 @@ class Invariants:
     replaced_masters: frozenset[str] = frozenset()
     expected: dict[tuple[str, str], str] = field(default_factory=dict)
     on_violation: Callable[[], None] = lambda: None
-    _lease: sqlite3.Connection | None = None
+    _reader: sqlite3.Connection | None = None
 
     def note(self, line: str) -> None:
         """Add a line to the transcript."""
@@ -61,6 +62,20 @@ class Invariants:
         self.violations.append(f"at {self.clock.elapsed_s():.2f} s: {what}")
         self.note(f"VIOLATION {what}")
         self.on_violation()
+
+    def stored(self, statement: str) -> Any:
+        """Return the first row that the database has at this moment, None if there is none."""
+        if self._reader is None:
+            self._reader = sqlite3.connect(f"file:{self.database}?mode=ro", uri=True)
+        return next(iter(self._reader.execute(statement).fetchall()), None)
+
+    def planned(self, plan: Plan) -> None:
+        """Learn which nodes of the new task may be away together."""
+        self.batches = tuple(
+            frozenset(name for node in batch for name in (node.name, node.spare if node.takes_over else None) if name)
+            for batch in plan.batches
+        )
+        self.replaced_masters = frozenset(node.name for node in plan.nodes if node.has_temporary_master)
 
     # before and after each effect
 
@@ -79,9 +94,7 @@ class Invariants:
 
     def _only_actor(self, process: Process, call: str, where: str) -> None:
         """Invariant 2: the process holds the cluster lease."""
-        if self._lease is None:
-            self._lease = sqlite3.connect(f"file:{self.database}?mode=ro", uri=True)
-        row = self._lease.execute("SELECT lease_owner FROM cluster").fetchone()
+        row = self.stored("SELECT lease_owner FROM cluster")
         owner = row[0] if row else None
         if owner != process.name:
             self.violated(f"{process.name} does {call} {where}, but {owner} holds the lease")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import logging
 import multiprocessing
+import random
 import warnings
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
@@ -13,8 +14,11 @@ from pathlib import Path
 
 import structlog
 
+from shardlift.trials.paths.scenario import FIRST_SEED, draw_path
+from shardlift.trials.paths.trial import PathTrial
 from shardlift.trials.scenario import draw
-from shardlift.trials.trial import Verdict, make_template, run_trial
+from shardlift.trials.time import run_virtual
+from shardlift.trials.trial import Trial, Verdict, make_template
 
 _AT_ONCE = 4
 _GARBAGE = 50_000
@@ -29,19 +33,27 @@ def silence() -> None:
     warnings.filterwarnings("ignore", message="The garbage collector is trying to clean up non-checked-in connection")
 
 
+def run_trial(seed: int, home: Path, template: Path) -> Verdict:
+    """Run the scenario of one seed in virtual time. `template`: an empty database with the schema."""
+    random.seed(seed)  # the runner takes its jitter from there
+
+    async def inside() -> Verdict:
+        if seed >= FIRST_SEED:
+            return await PathTrial(draw_path(seed), home, template).run()
+        return await Trial(draw(seed), home, template).run()
+
+    return run_virtual(inside())
+
+
 def trials(seeds: Iterable[int], home: Path, jobs: int) -> Iterator[Verdict]:
     """Yield the verdicts in the order of the seeds. Raises BrokenProcessPool if a worker dies."""
     template = make_template(home)
     context = multiprocessing.get_context("spawn")
     with ProcessPoolExecutor(jobs, mp_context=context, initializer=_prepare) as pool:
-        yield from pool.map(partial(_trial, home, template), seeds, chunksize=_AT_ONCE)
+        yield from pool.map(partial(run_trial, home=home, template=template), seeds, chunksize=_AT_ONCE)
 
 
 def _prepare() -> None:
     silence()
     gc.freeze()
     gc.set_threshold(_GARBAGE)  # garbage collection took a tenth of the time of a trial
-
-
-def _trial(home: Path, template: Path, seed: int) -> Verdict:
-    return run_trial(draw(seed), home, template)

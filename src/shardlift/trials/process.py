@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
 from contextvars import ContextVar
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
+from shardlift.background.loops import Loops, loops_of
 from shardlift.config.settings import Settings
 from shardlift.execution.backend import Backend
 from shardlift.service.service import Service
@@ -16,6 +17,8 @@ from shardlift.store.sqlite import connect
 from shardlift.store.synchronous import SynchronousConnection
 from shardlift.trials.time import VirtualClock
 from shardlift.work.runner import Runner
+
+T = TypeVar("T")
 
 _current: ContextVar[Process | None] = ContextVar("process", default=None)
 
@@ -28,7 +31,8 @@ class Process:
     """One `shardlift serve`: service and runner on the shared database file.
 
     `points` counts the moments at which a crash matters: after each commit, and before and after each change of a
-    cluster or host. The process dies at the point with the number `kill_at`.
+    cluster or host. The process dies at the point with the number `kill_at`. `on_point` learns of each point.
+    `on_write` runs before each transaction that writes.
     """
 
     def __init__(
@@ -45,36 +49,45 @@ class Process:
         self.clock = clock
         self.points = 0
         self.kill_at = kill_at
+        self.listens = False
         self.dead = asyncio.Event()
         self.last_point = ""
+        self.on_point: Callable[[str], None] = lambda _what: None
+        self.on_write: Callable[[], None] = lambda: None
         self._frozen: asyncio.Future[None] | None = None
         self._tasks: set[asyncio.Task[Any]] = set()
         self._connections: list[SynchronousConnection] = []
         self._path = path
         self._database = connect(path, self._open)
         self.service = Service(self._database, backend(self), settings, clock, name)
-        self._settings = settings
 
     @property
     def alive(self) -> bool:
         return not self.dead.is_set()
 
-    def start(self, *, reap: str | None = None) -> None:
-        """Start the runner. `reap`: the prefix of lease owners that are dead."""
+    def start(self, *, reap: str | None = None, loops: Loops = Loops.RUNNER, **options: Any) -> asyncio.Task[None]:
+        """Start these loops. `reap`: the prefix of lease owners that are dead. `options`: those of the runner."""
+        return self.begin(lambda service: self._run(service, service.runner(**options), reap, loops))
+
+    def begin(self, work: Callable[[Service], Awaitable[T]]) -> asyncio.Task[T]:
+        """Let the process do this work, such as a request. It freezes and dies with the process."""
+
+        async def inside() -> T:
+            return await work(self.service)
+
         before = _current.set(self)
         try:
-            asyncio.create_task(self._run(reap))  # noqa: RUF006  (kept by the loop's task factory)
+            return asyncio.create_task(inside())
         finally:
             _current.reset(before)
 
-    async def _run(self, reap: str | None) -> None:
+    async def _run(self, service: Service, runner: Runner, reap: str | None, loops: Loops) -> None:
+        """Unlike a server, this begins no loop again after an error: a trial should show it."""
         if reap is not None:
-            await self.service.leases.reap(reap)
-        service = self.service
-        runner = Runner(
-            service.store, service.leases, backend=service.backend, settings=self._settings, clock=self.clock
-        )
-        await runner.run()
+            await service.leases.reap(reap)
+        self.listens = True
+        first, *others = (await loops_of(service, runner, loops)).values()
+        await (asyncio.gather(first(), *(one() for one in others)) if others else first())
 
     def kill(self) -> None:
         """Kill the process: roll back its open transactions, and stop all its tasks."""
@@ -105,8 +118,10 @@ class Process:
             raise KilledError
         self.points += 1
         self.last_point = what
+        self.on_point(what)
         if self.points == self.kill_at:
             self.kill()
+        if self.dead.is_set():
             raise KilledError
 
     async def closed(self) -> None:
@@ -121,6 +136,9 @@ class Process:
     def before(self) -> None:
         if self.dead.is_set():
             raise KilledError
+
+    def locking(self) -> None:
+        self.on_write()
 
     def committed(self) -> None:
         self.point("commit")
@@ -173,7 +191,7 @@ class _Stoppable(Coroutine[Any, Any, Any]):
 
 def task_factory(loop: asyncio.AbstractEventLoop, coro: Any, **more: Any) -> asyncio.Task[Any]:
     """Let each new task belong to the process that creates it, and stop with that process."""
-    process = _current.get()
+    process = more["context"].get(_current) if more.get("context") is not None else _current.get()
     if process is None:
         return asyncio.Task(coro, loop=loop, **more)
     task = asyncio.Task(_Stoppable(coro, process), loop=loop, **more)

@@ -75,7 +75,7 @@ class NodeDraw:
 
 @dataclass(frozen=True, slots=True)
 class IndexDraw:
-    """One index. `copy_bytes`: the size of each shard copy."""
+    """One index. `copy_bytes`: the size of each shard copy. `not_on`: a node that a filter keeps it from."""
 
     name: str
     primaries: int
@@ -83,6 +83,7 @@ class IndexDraw:
     copy_bytes: int
     expand: str = "false"
     segments: bool = False
+    not_on: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,6 +151,7 @@ class Scenario:
         for index in self.indices:
             more = f", expands {index.expand}" if index.expand != "false" else ""
             more += ", segment replication" if index.segments else ""
+            more += f", not on {index.not_on}" if index.not_on else ""
             size = index.copy_bytes // _MIB
             lines.append(f"  {index.name}: {index.primaries} x {index.replicas + 1} copies of {size} MiB{more}")
         lines += [f"  {layer} {key} = {value}" for layer, key, value in self.settings]

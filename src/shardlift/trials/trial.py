@@ -5,16 +5,18 @@ from __future__ import annotations
 import asyncio
 import random
 import shutil
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from contextvars import Context
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from sqlalchemy import select
 
 from shardlift.config.settings import Settings
 from shardlift.errors import RefusedError, ShardliftError
-from shardlift.model import Policy, Task, TaskStatus, WaitKind
+from shardlift.model import Image, Policy, Task, TaskStatus, WaitKind
 from shardlift.model.requests import MigrateRequest, UpgradeRequest
 from shardlift.service.service import Service
 from shardlift.simulator.backend import SimBackend
@@ -30,7 +32,7 @@ from shardlift.trials.interceptors import TrialInterceptor
 from shardlift.trials.invariants import Invariants
 from shardlift.trials.process import Process, task_factory
 from shardlift.trials.scenario import Scenario
-from shardlift.trials.time import VirtualClock, run_virtual
+from shardlift.trials.time import VirtualClock
 
 _LONGEST_S = 2 * 3600.0
 _LOOK_S = 10.0
@@ -53,15 +55,16 @@ class Verdict:
 
 
 class Trial:
-    """Runs one scenario. `home`: an existing folder for its files."""
+    """Runs one scenario. `home`: an existing folder for its files. `images`: the cluster begins with the first."""
 
-    def __init__(self, scenario: Scenario, home: Path, template: Path) -> None:
+    def __init__(self, scenario: Scenario, home: Path, template: Path, images: tuple[Image, ...] = IMAGES) -> None:
+        self.images = images
         self.scenario = scenario
         self.dice = random.Random(scenario.seed ^ 0x5EED)  # noqa: S311  (repeatable on purpose)
         self.path = home / f"trial-{scenario.seed}.db"
         shutil.copyfile(template, self.path)
         self.clock = VirtualClock()
-        self.cluster = model_cluster(scenario, self.clock.now)
+        self.cluster = model_cluster(scenario, self.clock.now, images[0])
         self.world: World = simulated(scenario, self.cluster, self.clock)
         self.invariants = Invariants(self.world, self.clock, self.path, str((OLD if scenario.move else TARGET).version))
         self.invariants.expected = {(layer, key): value for layer, key, value in scenario.settings}
@@ -78,6 +81,8 @@ class Trial:
         self.processes: list[Process] = []
         self.interceptors: list[TrialInterceptor] = []
         self.kills = 0
+        self.retries = 0
+        self._background: list[asyncio.Task[None]] = []
         self.over = asyncio.Event()
         self.invariants.on_violation = self.over.set
 
@@ -102,7 +107,7 @@ class Trial:
     def _backend(self, process: Process) -> SimBackend:
         interceptor = TrialInterceptor(process, self.invariants, self.dice, self.scenario.rest)
         self.interceptors.append(interceptor)
-        return SimBackend(self.world, IMAGES, interceptor)
+        return SimBackend(self.world, self.images, interceptor)
 
     async def supervise(self) -> None:
         """Start the next control plane after each crash, as a service manager does."""
@@ -121,36 +126,39 @@ class Trial:
         asyncio.get_running_loop().set_task_factory(task_factory)
         database = connect(self.path, lambda: SynchronousConnection(self.path, OpenGate()))
         service = Service(
-            database, SimBackend(self.world, IMAGES, NoInterceptor()), self.settings, self.clock, "person"
+            database, SimBackend(self.world, self.images, NoInterceptor()), self.settings, self.clock, "person"
         )
         await service.store.add_project(PROJECT, "trial", self.clock.now())
         await service.store.add_cluster(self.cluster)
-        background: list[asyncio.Task[None]] = []
-        retries = 0
         try:
-            task = await self._submit(service)
-            if task is None:
-                return self._verdict("refused", 0)
-            background = [
-                asyncio.create_task(one)
-                for one in (self.supervise(), cause_all(self, self.scenario.faults), self._requests(service, task))
-            ]
-            task, retries = await self._to_the_end(service, task)
-            await self._cleaned_up(service)
-            self.invariants.judge(task, stable=True)
-            return self._verdict(str(task.status), retries)
+            return self._verdict(await self._play(service))
         except Exception as error:  # noqa: BLE001  (an error in a trial is a result; the other trials go on)
             self.invariants.violated(f"{type(error).__name__}: {error}")
-            return self._verdict("broken", retries)
+            return self._verdict("broken")
         finally:
-            for one in background:
+            for one in self._background:
                 one.cancel()
-            await asyncio.gather(*background, return_exceptions=True)
+            await asyncio.gather(*self._background, return_exceptions=True)
             for process in self.processes:
                 await process.closed()
             await database.close()
             for path in self.path.parent.glob(f"{self.path.name}*"):
                 path.unlink()
+
+    async def _play(self, service: Service) -> str:
+        """Request the work, follow it to its end, and return its outcome."""
+        task = await self._submit(service)
+        if task is None:
+            return "refused"
+        self._meanwhile(self.supervise(), cause_all(self, self.scenario.faults), self._requests(service, task))
+        task = await self._to_the_end(service, task)
+        await self._cleaned_up(service)
+        self.invariants.judge(task, stable=True)
+        return str(task.status)
+
+    def _meanwhile(self, *works: Coroutine[Any, Any, None]) -> None:
+        """Do these until the trial ends. They belong to no process, even if one has caused them."""
+        self._background += [asyncio.create_task(one, context=Context()) for one in works]
 
     async def _submit(self, service: Service) -> Task | None:
         """Request the upgrade or the change of zones. Returns None if the rules refuse it."""
@@ -159,11 +167,7 @@ class Trial:
         except RefusedError as error:
             self.invariants.note(f"refused: {'; '.join(str(finding) for finding in error.findings)}")
             return None
-        self.invariants.batches = tuple(
-            frozenset(name for node in batch for name in (node.name, node.spare if node.takes_over else None) if name)
-            for batch in task.plan.batches
-        )
-        self.invariants.replaced_masters = frozenset(node.name for node in task.plan.nodes if node.has_temporary_master)
+        self.invariants.planned(task.plan)
         return task
 
     async def _request(self, service: Service) -> Task:
@@ -182,17 +186,17 @@ class Trial:
             )
         )
 
-    async def _to_the_end(self, service: Service, task: Task) -> tuple[Task, int]:
-        retries, latest, mark = 0, "", -1
+    async def _to_the_end(self, service: Service, task: Task) -> Task:
+        latest, mark = "", -1
         while self.clock.elapsed_s() < _LONGEST_S and not self.invariants.violations:
             if (now := service.store.database.mark()) != mark:  # the same data is the same task
                 task, mark = await service.task(task.id), now
             latest = self._progress(task, latest)
             if task.status is TaskStatus.FAILED and not task.aborting:
-                retries += 1
+                self.retries += 1
                 self.invariants.note(f"FAILED: {task.fail_message}")
                 await self._repair(service)
-                if retries > _RETRIES_MAX:
+                if self.retries > _RETRIES_MAX:
                     self.invariants.note("given up")
                     await service.abort(task.id)
                 else:
@@ -208,7 +212,7 @@ class Trial:
             else:
                 await self._approve(service, task)
                 await self._pause(_LOOK_S)
-        return task, retries
+        return task
 
     async def _approve(self, service: Service, task: Task) -> None:
         if task.waits and task.waits.kind is WaitKind.APPROVAL:
@@ -278,26 +282,16 @@ class Trial:
             self.invariants.note(f"-- {now}")
         return now or latest
 
-    def _verdict(self, outcome: str, retries: int) -> Verdict:
+    def _verdict(self, outcome: str) -> Verdict:
         return Verdict(
             seed=self.scenario.seed,
             outcome=outcome,
             violations=tuple(self.invariants.violations),
             virtual_s=self.clock.elapsed_s(),
             kills=self.kills,
-            retries=retries,
+            retries=self.retries,
             transcript=(str(self.scenario), *self.invariants.lines),
         )
-
-
-def run_trial(scenario: Scenario, home: Path, template: Path) -> Verdict:
-    """Run one scenario in virtual time. `template`: an empty database with the schema."""
-    random.seed(scenario.seed)  # the runner takes its jitter from there
-
-    async def inside() -> Verdict:
-        return await Trial(scenario, home, template).run()
-
-    return run_virtual(inside())
 
 
 def make_template(home: Path) -> Path:

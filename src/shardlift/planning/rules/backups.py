@@ -41,7 +41,7 @@ def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
             reason=f"{len(missing)} indices are in no successful snapshot",
             evidence=_why_missing(seen, missing),
             remedy=f"{_take(rule_input)}, or send indices_backup_check false",
-            tag=FindingTag.SHARDLIFT_CAN_TAKE_SNAPSHOT if _has_own_repository(rule_input) else None,
+            tag=FindingTag.SNAPSHOT_POSSIBLE if _has_own_repository(rule_input) else None,
         )
     stale = {
         name: f"{name}: {one.snapshot} ended {one.ended_at:%Y-%m-%d %H:%M} UTC"

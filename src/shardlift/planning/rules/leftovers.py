@@ -111,7 +111,7 @@ def allocation_enabled(rule_input: RuleInput) -> Iterator[Finding]:
             reason="shard allocation is restricted",
             evidence=f"{_ENABLE} is {value!r}",
             remedy=lift_settings(settings, {_ENABLE: "all"}),
-            tag=FindingTag.SHARDLIFT_CAN_ENABLE_ALLOCATION,
+            tag=FindingTag.ALLOCATION_CAN_BE_ENABLED,
         )
     for index in rule_input.seen.indices:
         own = index.settings.get(_INDEX_ENABLE, "all")

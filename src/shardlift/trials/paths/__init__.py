@@ -1,0 +1,1 @@
+"""Trials of several hops: upgrade paths, rebuilt indices, a snapshot first, and hosts that prepare slowly."""

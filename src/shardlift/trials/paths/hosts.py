@@ -1,0 +1,107 @@
+"""Simulated hosts that download and rehearse as those over SSH do: it takes minutes, and it can fail."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from shardlift.errors import DriverError
+from shardlift.hosts.activity import doing
+from shardlift.model import HostReport, Image, Installed, Node, Rehearsal
+from shardlift.simulator.driver import SimDriver
+from shardlift.simulator.interceptors import Interceptor
+from shardlift.simulator.world import World
+from shardlift.trials.paths.scenario import Preparation
+
+DOWNLOAD, REHEARSE = "host.download", "host.rehearse"
+
+
+class Staging:
+    """What the hosts have, whichever process has asked for it. All keys are ids of images, or end with one.
+
+    `arrives_s`: when a host has the image. A download goes on after its caller has died. `broken`: what fails.
+    `rehearsed`: the images with which copies of all nodes have started.
+    """
+
+    def __init__(self, world: World, preparations: Mapping[str, Preparation]) -> None:
+        self.world = world
+        self.preparations = preparations
+        self.broken = {image_id: one.fails for image_id, one in preparations.items()}
+        self.arrives_s: dict[tuple[str, str], float] = {}
+        self.rehearsed: set[str] = set()
+
+    def without(self, image_id: str) -> list[str]:
+        """Return the nodes that neither run the image nor have it on their host."""
+        now_s = self.world.clock.elapsed_s()
+        return [
+            name
+            for name, node in self.world.nodes.items()
+            if node.image_id != image_id and self.arrives_s.get((name, image_id), now_s + 1) > now_s
+        ]
+
+    def repair(self, message: str) -> bool:
+        """Repair what this error message names, as its remedy says. Return whether a broken host has caused it."""
+        image_id = next((one for one in self.broken if _cause(one) in message), None)
+        if image_id is not None:
+            self.broken[image_id] = ""
+        return image_id is not None
+
+
+def _cause(image_id: str) -> str:
+    return f"the host is not ready for {image_id}"
+
+
+class SlowHosts(SimDriver):
+    """The driver of one process. The last host is the slowest."""
+
+    inspects, prepares_at_once = True, False
+
+    def __init__(self, staging: Staging, interceptor: Interceptor) -> None:
+        super().__init__(staging.world, interceptor)
+        self._staging = staging
+
+    async def prepare(self, image: Image) -> None:
+        staging, clock = self._staging, self._world.clock
+        missing = staging.without(image.id)
+        if not missing:
+            return
+        await self._interceptor.before(DOWNLOAD, image.reference, effect=True)
+        fails, now_s = staging.broken[image.id] == "download", clock.elapsed_s()
+        each_s = staging.preparations[image.id].download_s / len(missing)
+        ends_s = [
+            staging.arrives_s.setdefault((name, image.id), now_s + number * each_s)
+            for number, name in enumerate(missing[:-1] if fails else missing, 1)
+        ]
+        await self._interceptor.after(DOWNLOAD, image.reference, effect=True)
+        with doing(missing[-1], f"gets {image.reference}"):
+            await clock.sleep(max([now_s, *ends_s]) - now_s + 1)
+        if fails:
+            raise DriverError(f"the download on {missing[-1]} failed: {_cause(image.id)}", remedy="repair it")
+
+    async def image_ready(self, image: Image, node: Node | None = None) -> bool:
+        missing = self._staging.without(image.id)
+        return not missing if node is None else node.name not in missing
+
+    async def inspect(self, nodes: Collection[Node], rehearse: Image | None = None) -> Mapping[str, HostReport]:
+        rehearsal = None if rehearse is None else await self._rehearse(rehearse)
+        installed = Installed("archive", "", "", "installed")
+        return {node.name: HostReport(installed, enabled=True, rehearsal=rehearsal) for node in nodes}
+
+    async def _rehearse(self, image: Image) -> Rehearsal:
+        staging = self._staging
+        if image.id in staging.rehearsed:
+            return Rehearsal(starts=True, earlier=True)
+        if missing := staging.without(image.id):
+            raise DriverError(f"{missing[0]} does not have {image.reference}", remedy="try again")
+        await self._interceptor.before(REHEARSE, image.reference, effect=True)
+        await self._interceptor.after(REHEARSE, image.reference, effect=True)
+        await self._world.clock.sleep(staging.preparations[image.id].rehearsal_s)
+        if staging.broken[image.id] == "rehearsal":
+            return Rehearsal(starts=False, cause=_cause(image.id))
+        staging.rehearsed.add(image.id)
+        return Rehearsal(starts=True)
+
+    async def tidy(self, *, key: str, hosts: Collection[str] = ()) -> None:
+        del key, hosts
+        await self._interceptor.before("host.tidy", "", effect=True)
+        self._staging.arrives_s.clear()
+        await self._interceptor.after("host.tidy", "", effect=True)

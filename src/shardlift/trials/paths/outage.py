@@ -1,0 +1,35 @@
+"""A database that takes no write for a while. Reads go on, as they do with SQLite."""
+
+from __future__ import annotations
+
+import sqlite3
+
+from sqlalchemy.util import await_only
+
+from shardlift.store.sqlite_schema import BUSY_TIMEOUT_S
+from shardlift.system.clock import Clock
+
+
+class Outage:
+    """`locked`: another program has the lock, so a write fails after SQLite's time limit. Otherwise it hangs."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._until_s = 0.0
+        self._locked = False
+
+    @property
+    def left_s(self) -> float:
+        return max(self._until_s - self._clock.elapsed_s(), 0)
+
+    def begin(self, for_s: float, *, locked: bool) -> None:
+        self._until_s, self._locked = self._clock.elapsed_s() + for_s, locked
+
+    def hold_up(self) -> None:
+        """Wait within a statement of SQLAlchemy until the database takes writes. Raises what SQLite would."""
+        left_s = self.left_s
+        if self._locked and left_s > BUSY_TIMEOUT_S:
+            await_only(self._clock.sleep(BUSY_TIMEOUT_S))
+            raise sqlite3.OperationalError("database is locked")
+        if left_s:
+            await_only(self._clock.sleep(left_s))

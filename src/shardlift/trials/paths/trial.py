@@ -1,0 +1,341 @@
+"""One trial of several hops. Its operator sends each request to a process, so faults also hit requests."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import TypeVar
+
+from shardlift.background.loops import Loops
+from shardlift.errors import NotFoundError, RefusedError, ShardliftError
+from shardlift.model import (
+    Gates,
+    Image,
+    Policy,
+    SnapshotSettings,
+    SnapshotState,
+    StepStatus,
+    Task,
+    TaskStatus,
+    UpgradePath,
+    UpgradePathStatus,
+    Wait,
+    WaitKind,
+)
+from shardlift.model.requests import UpgradeRequest
+from shardlift.planning.paths.versions import oldest_index
+from shardlift.service.operations import OperationStatus
+from shardlift.service.service import Service
+from shardlift.simulator.backend import SimBackend
+from shardlift.store.database import StoreError
+from shardlift.trials.faults import cause
+from shardlift.trials.interceptors import TrialInterceptor
+from shardlift.trials.paths.hosts import SlowHosts, Staging
+from shardlift.trials.paths.invariants import PathInvariants
+from shardlift.trials.paths.outage import Outage
+from shardlift.trials.paths.scenario import OUTAGE, Asking, Mishap, PathScenario, Rebuilding
+from shardlift.trials.process import KilledError, Process
+from shardlift.trials.scenario import Fault
+from shardlift.trials.trial import Trial
+from shardlift.work.admission import Patience
+
+T = TypeVar("T")
+
+_LONGEST_S = 1800.0
+_LOOK_S = 8.0
+_REST_S = 3.0  # of the runner; its looks for work would take a fifth of a trial
+_CSS_PATIENCE_S = 50.0
+_HOUR_S = 3600.0
+_LOOPS = Loops.RUNNER | Loops.SNAPSHOTS | Loops.SCAN
+
+
+class PathTrial(Trial):
+    """The operator repairs what fails, and repeats a request that got no answer, until the work has ended."""
+
+    scenario: PathScenario
+    invariants: PathInvariants
+
+    def __init__(self, scenario: PathScenario, home: Path, template: Path) -> None:
+        super().__init__(scenario, home, template, scenario.images)
+        if any(one.fault.kind == OUTAGE for one in scenario.mishaps):  # it outlasts a lease, as with default settings
+            self.settings = self.settings.model_copy(update={"cluster_lease_s": 12, "cluster_lease_renew_s": 4})
+        self.request = UpgradeRequest(
+            cluster_id=self.cluster.id,
+            image=scenario.images[-1].id,
+            strategy=scenario.strategy,
+            agency="trial-agency",
+            batch_size=scenario.batch_size,
+            policy=Policy(canary=scenario.canary, gates=Gates(heap_percent=90)),
+            rehearse=None if scenario.rehearse else False,
+        )
+        hops = (image.id for image in scenario.images[1:])
+        self.staging = Staging(self.world, dict(zip(hops, scenario.preparations, strict=True)))
+        self.invariants = PathInvariants(scenario, self.request, self.staging, self.clock, self.path)
+        self.invariants.on_violation = self.over.set
+        self.world.on_event = self.invariants.after_event
+        self._outage = Outage(self.clock)
+        self._waiting = list(scenario.mishaps)
+        self._armed: list[tuple[int, Fault]] = []
+        self._points = 0
+        self._operation: str | None = None
+        self._wants_abort = False
+
+    # control planes
+
+    def spawn(self, *, reap: bool) -> Process:
+        name = f"{'serve' if reap else 'worker'}:{len(self.processes)}"
+        process = Process(name, self.path, self._backend, settings=self.settings, clock=self.clock)
+        process.on_point = lambda what: self._at_point(process, what)
+        process.on_write = self._outage.hold_up
+        self.processes.append(process)
+        loops = process.start(reap="serve:" if reap else None, loops=_LOOPS, rest_s=_REST_S)
+        loops.add_done_callback(self._process_ended)
+        return process
+
+    def _process_ended(self, work: asyncio.Task[None]) -> None:
+        if not work.cancelled() and not isinstance(work.exception(), KilledError):
+            self.invariants.violated(f"a process ends by itself: {work.exception()!r}")
+
+    def _backend(self, process: Process) -> SimBackend:
+        interceptor = TrialInterceptor(process, self.invariants, self.dice, self.scenario.rest)
+        self.interceptors.append(interceptor)
+        return SimBackend(self.world, self.images, interceptor, SlowHosts(self.staging, interceptor))
+
+    # faults
+
+    def _at_point(self, process: Process, what: str) -> None:
+        self._points += 1
+        self._event(process, self.invariants.committed() if what == "commit" else what.split()[1])
+
+    def _event(self, process: Process, event: str) -> None:
+        """Begin to count for the mishaps that wait for this event, and cause those whose point has come."""
+
+        def follows(one: Mishap) -> bool:
+            return one.after == event and one.hops <= len(self.invariants.hops)
+
+        self._armed += [(self._points + one.points, one.fault) for one in self._waiting if follows(one)]
+        self._waiting = [one for one in self._waiting if not follows(one)]
+        due = [fault for point, fault in self._armed if point <= self._points]
+        self._armed = [(point, fault) for point, fault in self._armed if point > self._points]
+        for fault in due:
+            if fault.at_s:
+                self._meanwhile(self._later(process, fault))
+            else:
+                self._cause(process, fault)
+
+    async def _later(self, process: Process, fault: Fault) -> None:
+        await self.clock.sleep(fault.at_s)
+        self._cause(process, fault)
+
+    def _cause(self, process: Process, fault: Fault) -> None:
+        if fault.kind == "killed":
+            if process.name.startswith("worker") and process.alive:  # nobody starts it again
+                self.invariants.note(f"KILLED {process.name} at its point {process.points}: {process.last_point}")
+            process.kill()
+        elif fault.kind == OUTAGE:
+            if not self._outage.left_s:
+                self.invariants.note(f"FAULT the database is {fault.value} for {fault.for_s:.0f} s")
+                self._outage.begin(fault.for_s, locked=fault.value == "locked")
+        elif fault.kind == "frozen":
+            self._meanwhile(self._freeze(process, fault.for_s))
+        elif fault.kind in {"abort", "abort the task", "pause", "resume"}:
+            self._meanwhile(self._interfere(fault.kind))
+        else:
+            self._meanwhile(cause(self, fault))
+
+    async def _freeze(self, process: Process, for_s: float) -> None:
+        """Freeze the process. Another one runs beside it from then on."""
+        process.freeze()
+        self.invariants.note(f"FAULT {process.name} is frozen")
+        if not any(one.alive and one.thawed is None for one in self.processes):
+            self.spawn(reap=False)
+        await self.clock.sleep(for_s)
+        self.invariants.note(f"{process.name} wakes up")
+        process.thaw()
+
+    # requests
+
+    async def _ask(self, name: str, request: Callable[[Service], Awaitable[T]]) -> T | None:
+        """Send a request to some process. Return its answer, None if it has refused or died."""
+        while not (listening := [one for one in self.processes if one.alive and one.listens and one.thawed is None]):
+            await self.clock.sleep(1)
+        process = self.dice.choice(listening)
+        self.invariants.note(f"a person asks {process.name}: {name}")
+        answer = process.begin(request)
+        self._event(process, "abort" if name.startswith("abort") else "request")
+        await asyncio.wait([answer], timeout=_LONGEST_S)
+        if not answer.done():
+            self.invariants.violated(f"the request to {name} gets no answer")
+            return None
+        error = KilledError() if answer.cancelled() else answer.exception()
+        if error is None:
+            return answer.result()
+        if not process.alive:
+            self.invariants.note(f"no answer: {name}")
+        elif isinstance(error, ShardliftError) and not isinstance(error, StoreError):
+            findings = error.findings if isinstance(error, RefusedError) else ()
+            self._failed(f"the request to {name}", "; ".join((error.message, *map(str, findings))))
+        else:
+            self.invariants.violated(f"the request to {name} fails: {error!r}")
+        return None
+
+    def _failed(self, what: str, why: str) -> None:
+        """Repair the hosts if they are the cause. A database that takes no write is never a reason to fail."""
+        self.invariants.note(f"FAILED {what}: {why}")
+        if not self.staging.repair(why) and self.scenario.only_delayed:
+            self.invariants.violated(f"{what} has failed, but the work was only delayed: {why}")
+
+    async def _interfere(self, kind: str) -> None:
+        """Send the request of a mishap. The operator repeats an abort until it is confirmed, or comes too late."""
+        self._wants_abort |= kind.startswith("abort")
+        hops, singly = self.invariants.hops, self.scenario.asking is Asking.SINGLY
+        if kind == "resume" and not singly:
+            await self._ask("resume the path", lambda service: service.upgrade_paths.resume(self.cluster))
+        elif kind == "pause" and hops:
+            await self._ask("pause the task", lambda service: service.pause(hops[-1]))
+        while kind.startswith("abort") and not self.invariants.aborted:
+            if (operation := self._operation) and (singly or kind == "abort"):
+                ended = await self._ask("abort the rebuilding", lambda service: service.operations.abort(operation))
+                self.invariants.aborted |= singly and ended is not None and ended.error is not None
+            if kind == "abort" and not singly:
+                path = await self._ask("abort the path", lambda service: service.upgrade_paths.abort(self.cluster))
+                self.invariants.aborted |= path is not None
+            elif hops and self.invariants.status is not TaskStatus.SUCCESS:
+                task = await self._ask("abort the task", lambda service: service.abort(hops[-1]))
+                self.invariants.aborted |= task is not None and task.aborting
+            await self.clock.sleep(_LOOK_S)
+
+    # the operator
+
+    async def _play(self, service: Service) -> str:
+        if self.scenario.snapshot_due_s is not None:
+            self.clock.jump_s = _HOUR_S - self.scenario.snapshot_due_s
+            await service.snapshots.configure(self.cluster, SnapshotSettings(automatic=True, period="03:00 GMT+00:00"))
+        self._meanwhile(self.supervise())
+        if self.scenario.second:
+            self.spawn(reap=False)
+        outcome = ""
+        while not outcome and not self.invariants.violations and self.clock.elapsed_s() < _LONGEST_S:
+            outcome = await self._attend(service)
+            await self._pause(_LOOK_S)
+        if self.invariants.violations:
+            return "broken"
+        await self._cleaned_up(service)
+        await self._judge(service, outcome)
+        return outcome or "RUNNING"
+
+    async def _judge(self, service: Service, outcome: str) -> None:
+        invariants = self.invariants
+        if not outcome:
+            path = await self._path(service)
+            invariants.violated(f"the work has not ended, and waits for: {(path and path.waiting_for) or 'nothing'}")
+        if outcome == "ABORTED" and not self._wants_abort:
+            invariants.violated("the path is ABORTED, but nobody has asked for that")
+        if outcome == "SUCCESS" and (len(invariants.hops), invariants.status) != (len(self.images) - 1, "SUCCESS"):
+            invariants.violated(f"the path is a success, but hop {len(invariants.hops)} is {invariants.status}")
+        if invariants.hops:
+            task = await service.task(invariants.hops[-1])
+            if outcome == "ABORTED" and task.status is not TaskStatus.SUCCESS and not task.aborting:
+                invariants.violated(f"the path is ABORTED, but its task is {task.status} and was not aborted")
+            invariants.judge(task, stable=True)
+        invariants.judge_indices()
+
+    async def _attend(self, service: Service) -> str:
+        """Look at the work once, and do what it needs. Return its outcome once it has ended."""
+        hops, status = self.invariants.hops, self.invariants.status
+        if status is TaskStatus.RUNNING:
+            if self.scenario.canary or self.invariants.stored("SELECT 1 FROM task WHERE paused"):
+                await self._let_continue(await service.task(hops[-1]))
+            return ""
+        task = await service.task(hops[-1]) if status not in {None, TaskStatus.SUCCESS} else None
+        if task is not None and not task.aborting:
+            await self._retry(task)
+            return ""
+        if self.scenario.asking is not Asking.SINGLY:
+            return await self._attend_path(service)
+        if self.invariants.aborted or task is not None:
+            return "ABORTED"
+        if len(hops) == len(self.images) - 1:
+            return "SUCCESS"
+        image = self.images[len(hops) + 1]
+        if self._too_old(image):
+            await self._rebuild(service, image)
+        else:
+            await self._ask(f"upgrade to {image.reference}", lambda service: self._upgrade(service, image))
+        return ""
+
+    async def _upgrade(self, service: Service, image: Image) -> Task:
+        return await service.upgrade(replace(self.request, image=image.id), patience=Patience(_CSS_PATIENCE_S))
+
+    async def _let_continue(self, task: Task) -> None:
+        if task.paused and task.status is TaskStatus.RUNNING:
+            await self.clock.sleep(self.dice.uniform(5, 30))
+            await self._ask("resume the task", lambda service: service.resume(task.id))
+        elif task.waits and task.waits.kind is WaitKind.APPROVAL and not task.approved:
+            await self._ask("approve the canary", lambda service: service.approve(task.id))
+
+    async def _retry(self, task: Task) -> None:
+        self.retries += 1
+        why = "; ".join(row.desc for row in task.steps if row.status is StepStatus.FAILED)
+        self._failed(f"hop {len(self.invariants.hops)}", why)
+        await self.clock.sleep(_LOOK_S)
+        for node in self.world.nodes.values():
+            if node.pid is None:
+                self.world.start(node)
+        await self._ask("retry the task", lambda service: service.retry(task.id))
+
+    async def _path(self, service: Service) -> UpgradePath | None:
+        with suppress(NotFoundError):
+            return await service.upgrade_paths.newest(self.cluster)
+        return None
+
+    async def _attend_path(self, service: Service) -> str:
+        path = await self._path(service)
+        if path is None:
+            await self._ask("begin the path", self._begin_path)
+        elif path.status is not UpgradePathStatus.RUNNING:
+            return "" if self.invariants.status is TaskStatus.RUNNING else str(path.status)
+        elif path.waits is not None and path.waits.kind is WaitKind.HOP_BLOCKED and path.waits.until:  # not resumed
+            await self._unblock(service, path, path.waits)
+        return ""
+
+    async def _begin_path(self, service: Service) -> None:
+        reindex = self.scenario.rebuilding is Rebuilding.AT_ONCE
+        if self.scenario.asking is Asking.QUEUE:
+            await service.upgrade_paths.queue([self.request], snapshot=True, reindex=reindex)
+        else:
+            await service.upgrade_paths.begin(await service.cluster(self.cluster.id), self.request, reindex=reindex)
+
+    async def _unblock(self, service: Service, path: UpgradePath, waits: Wait) -> None:
+        if "index_compatible" not in waits.rules or path.reindex:
+            self._failed("the path", f"{waits.reason} {waits.evidence.get('findings', '')}")
+            for name, snapshot in list(self.world.snapshots.items()):
+                if snapshot.state is SnapshotState.PARTIAL:
+                    del self.world.snapshots[name]
+        elif self.scenario.rebuilding is Rebuilding.LATER:
+            await self._ask("allow rebuilds", lambda service: service.upgrade_paths.allow_rebuilds(self.cluster))
+            return
+        elif self._too_old(self.images[path.begun + 1]):
+            await self._rebuild(service, self.images[path.begun + 1])
+        await self._ask("resume the path", lambda service: service.upgrade_paths.resume(self.cluster))
+
+    def _too_old(self, image: Image) -> bool:
+        indices = self.world.indices.values()
+        return any(oldest_index(image.engine, one.created_by, one.created_on, image.version) for one in indices)
+
+    async def _rebuild(self, service: Service, image: Image) -> None:
+        """Request new indices, and wait for their end."""
+        cluster = await service.cluster(self.cluster.id)
+        operation = await self._ask("rebuild indices", lambda service: service.rebuilder.begin(cluster, image))
+        if operation is None:
+            return
+        self._operation = operation.id
+        while operation.status is OperationStatus.RUNNING and self.clock.elapsed_s() < _LONGEST_S:
+            await self.clock.sleep(_LOOK_S)
+            operation = await service.operations.show(operation.id)
+        self._operation = None
+        if operation.error is not None:
+            self._failed("the rebuilding", operation.error.message)
