@@ -16,6 +16,7 @@ from shardlift.trials.__main__ import main
 from shardlift.trials.pool import run_trial, silence, trials
 from shardlift.trials.trial import make_template
 from tests.support.clusters.mutations import MUTATIONS
+from tests.support.clusters.path_mutations import PATH_MUTATIONS
 
 # For each bug, a seed that finds it.
 FOUND_BY = {
@@ -40,6 +41,17 @@ FOUND_BY = {
     "voting exclusion forgotten": 1,
     "whole list is deleted": 9,
 }
+# The same for the trials of several hops, with words of the violation.
+PATH_FOUND_BY = {
+    "abort is missed": (1_000_016, "begins after an abort"),
+    "aborted hop counts": (1_000_046, "the work has not ended"),
+    "copy is not awaited": (1_000_000, "documents, and has 0"),
+    "hop is counted later": (1_000_193, "all nodes already run the target"),
+    "no write waits": (1_000_021, "database is locked"),
+    "options are forgotten": (1_000_073, "has the batch size 1"),
+    "task does not prepare": (1_000_014, "without a good rehearsal"),
+    "write block stays": (1_000_289, "half-built indices are left"),
+}
 
 
 @pytest.fixture(scope="module")
@@ -59,11 +71,20 @@ def test_planted_bug_is_found(bug: str, template: Path) -> None:
     assert verdict.violations, f"the seed {FOUND_BY[bug]} no longer finds it"
 
 
+@pytest.mark.parametrize("bug", sorted(PATH_MUTATIONS))
+def test_planted_bug_of_a_job_is_found(bug: str, template: Path) -> None:
+    seed, words = PATH_FOUND_BY[bug]
+    with PATH_MUTATIONS[bug]():
+        verdict = run_trial(seed, template.parent, template)
+    assert words in " ".join(verdict.violations), f"the seed {seed} no longer finds it"
+
+
 def test_a_seed_always_gives_the_same_trial(template: Path) -> None:
     """Also in another process, which has another order of sets."""
-    mine = run_trial(22, template.parent, template)
-    assert mine.outcome == "SUCCESS"
-    assert [*trials([22], template.parent, 1)] == [mine]
+    seeds = (22, 1_000_005)
+    mine = [run_trial(seed, template.parent, template) for seed in seeds]
+    assert [(one.outcome, one.violations) for one in mine] == [("SUCCESS", ())] * 2
+    assert [*trials(seeds, template.parent, 1)] == mine
 
 
 def test_the_command_counts_and_refuses_wrong_words(capsys: pytest.CaptureFixture[str]) -> None:

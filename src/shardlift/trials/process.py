@@ -104,7 +104,7 @@ class Process:
     def freeze(self) -> None:
         """Stop all tasks, as SIGSTOP does."""
         if self._frozen is None and self.alive:
-            self._frozen = asyncio.get_running_loop().create_future()
+            self._frozen = _Thaw()
 
     def thaw(self) -> None:
         """Continue all tasks, as SIGCONT does."""
@@ -157,6 +157,14 @@ class Process:
     @property
     def thawed(self) -> asyncio.Future[None] | None:
         return self._frozen
+
+
+class _Thaw(asyncio.Future[None]):
+    """What all tasks of a frozen process wait for. A time limit of one of them takes effect only afterwards."""
+
+    def cancel(self, msg: object = None) -> bool:
+        del msg
+        return False
 
 
 class _Stoppable(Coroutine[Any, Any, Any]):

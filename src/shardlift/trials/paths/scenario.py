@@ -177,6 +177,7 @@ def _mishap(dice: random.Random, kind: str, hops: int, asking: Asking) -> Mishap
         ("request", 0, 3),
         ("host.download", before, 6),
         ("host.rehearse", before, 6),
+        ("hop begins", during, 0),
         ("hop begins", during, 4),
         ("hop begins", during, 120),
         ("hop ends", dice.randint(1, hops - 1), 10),
