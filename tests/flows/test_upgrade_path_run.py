@@ -270,6 +270,24 @@ async def test_a_waiting_upgrade_path_continues_by_itself(lab: Lab) -> None:
     assert (await run(lab)).begun == 2
 
 
+@pytest.mark.parametrize("reindex", [False, True])
+async def test_a_cluster_that_is_only_busy_needs_a_person_only_after_a_while(lab: Lab, reindex: bool) -> None:
+    await lab.service.upgrade_paths.begin(await cluster_of(lab), request(lab), ALL_HOPS, reindex=reindex)
+    if reindex:  # the third hop also needs new indices
+        await upgraded_at_once(lab)
+        await lab.advance()
+    lab.world.snapshotting = frozenset({("index-0", 0)})
+    busy = await run(lab)
+    assert (busy.begun, busy.waits.kind) == (1 + reindex, WaitKind.OTHER)
+    assert busy.waiting_for.endswith("a snapshot is running")
+    for pause_s in (lab.service.settings.safety_timeout_s, 31):
+        await lab.clock.sleep(pause_s)
+        assert (await run(lab)).waits.kind is WaitKind.HOP_BLOCKED
+    lab.world.snapshotting = frozenset()
+    await lab.clock.sleep(31)
+    assert (await run(lab)).begun > busy.begun
+
+
 async def test_aborting_the_task_of_a_hop_ends_the_upgrade_path(lab: Lab) -> None:
     begun = await begin(lab)
     assert begun.task_id is not None

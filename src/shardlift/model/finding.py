@@ -14,8 +14,9 @@ class Severity(StrEnum):
 
 
 class FindingTag(StrEnum):
-    """What the verdict of a check must know about a finding, besides its rule and its severity."""
+    """What a verdict or a job must know about a finding, besides its rule and its severity."""
 
+    PASSES_BY_ITSELF = "passes_by_itself"
     NODE_WOULD_NOT_START = "node_would_not_start"
     SNAPSHOT_POSSIBLE = "snapshot_possible"
     ALLOCATION_CAN_BE_ENABLED = "allocation_can_be_enabled"

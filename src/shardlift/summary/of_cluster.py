@@ -199,11 +199,11 @@ def path_summary(
             actions=(rebuild,) if may_rebuild else (),
             facts=facts if may_rebuild else (ask, *facts[1:]),
         )
-    again = text(" Shardlift tries again {}.", at_time(path.look_at, standing.now)) if path.look_at else ""
+    again = text("Shardlift tries again {}.", at_time(path.look_at, standing.now)) if path.look_at else ""
     todo = tuple(Step(message(f"{one['subject']}: {one['reason']}"), message(sentence(one["remedy"]))) for one in found)
     return replace(
         summary,
         sentence=text("{} waits for {}: it cannot go to {} yet", cluster.name, you, there),
-        detail=text("{}{}{}", so_far, "" if found else message(sentence(waits.reason)), again),
+        detail=text("{}{}{}", so_far, "" if found else text("{} ", message(sentence(waits.reason))), again),
         steps=todo[:_TODO_MAX],
     )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from datetime import datetime
 from functools import partial
 
 import structlog
@@ -10,7 +12,18 @@ from shardlift.errors import BusyError, DriverError, FencedError, RefusedError, 
 from shardlift.execution.context import AbortedError
 from shardlift.execution.preparation import preparing
 from shardlift.execution.supervision import supervised
-from shardlift.model import Cluster, Image, Severity, SnapshotState, TaskStatus, Wait, WaitKind, next_opening
+from shardlift.model import (
+    Cluster,
+    Finding,
+    Image,
+    Severity,
+    SnapshotState,
+    TaskStatus,
+    Wait,
+    WaitKind,
+    next_opening,
+)
+from shardlift.model.finding import FindingTag
 from shardlift.model.job import Job, JobStatus
 from shardlift.model.requests import upgrade_intent
 from shardlift.planning.rules.lists import HOST_RULES
@@ -18,7 +31,7 @@ from shardlift.store.database import StoreError
 from shardlift.text.printed import command
 from shardlift.work.job_context import AFTER_FAILURE_S, AGAIN_S, JobContext, with_remedy
 
-_SNAPSHOT_POLL_S = 2.0
+_SNAPSHOT_POLL_S, _REST_POLL_S = 2.0, 10.0
 _AFTER_HOST_ERROR_S = 300.0
 
 _log = structlog.get_logger(__name__)
@@ -116,19 +129,33 @@ async def next_hop(ctx: JobContext, job: Job) -> Wait | None:
     except (FencedError, StoreError, AbortedError):
         raise
     except ShardliftError as error:
-        return _refused(ctx, len(job.task_ids) + 1, image, error)
+        return _refused(ctx, job, image, error)
     _log.info("upgrade path goes on", upgrade_path=job.id, hop=len(job.task_ids) + 1, task=task.id)
     return None
 
 
-def _refused(ctx: JobContext, number: int, image: Image, error: ShardliftError) -> Wait:
+def _refused(ctx: JobContext, job: Job, image: Image, error: ShardliftError) -> Wait:
     findings = error.findings if isinstance(error, RefusedError) else ()
     blocking = [one for one in findings if one.severity is Severity.BLOCK]
     more = f"; there are {len(blocking) - 1} more findings" if len(blocking) > 1 else ""
     why = f"{blocking[0]}{more}" if blocking else with_remedy(error)  # a finding contains its remedy
-    reason = f"hop {number} to {image.reference} cannot begin: {why}"
+    hop = f"hop {len(job.task_ids) + 1} to {image.reference}"
+    reason = f"{hop} cannot begin: {why}"
     if isinstance(error, BusyError):
         return Wait(WaitKind.OTHER, reason, until=ctx.in_s(AGAIN_S))
+    evidence: dict[str, object] = {"findings": [one.as_dict() for one in blocking]}
+    if passing := _passing(job, blocking):
+        now = ctx.in_s(0)
+        evidence["since"] = since = str((job.waits and job.waits.evidence.get("since")) or now.isoformat())
+        if (now - datetime.fromisoformat(since)).total_seconds() < ctx.admission.settings.safety_timeout_s:
+            reason = f"the cluster to come to rest before {hop}: {passing.reason}"
+            return Wait(WaitKind.OTHER, reason, {"since": since}, ctx.in_s(_REST_POLL_S))
     prepared = {one.rule for one in blocking} & {rule.__name__ for rule in HOST_RULES}
     again_s = AFTER_FAILURE_S if prepared else _AFTER_HOST_ERROR_S if isinstance(error, DriverError) else AGAIN_S
-    return ctx.blocked(image, reason, again_s, findings=[one.as_dict() for one in blocking])
+    return ctx.blocked(image, reason, again_s, **evidence)
+
+
+def _passing(job: Job, blocking: Sequence[Finding]) -> Finding | None:
+    """Return a finding that ends without help, such as the balancing after a hop. None if another needs a person."""
+    left = [one for one in blocking if not (job.reindex and one.rule == "index_compatible")]
+    return left[0] if left and all(one.tag is FindingTag.PASSES_BY_ITSELF for one in left) else None

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from shardlift.model import Finding, Health, NodeSeen, Observation, ShardCopy
+from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.changes import keep_replicas
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.unassigned import left_behind, unexplained_unassigned, waits_for_node
@@ -46,6 +47,7 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
             reason="shard copies are moving",
             evidence=f"{health.initializing} initializing, {health.relocating} relocating",
             remedy="wait until GET _cluster/health shows none relocating and none initializing, then try again",
+            tag=FindingTag.PASSES_BY_ITSELF,
         )
     unexplained = _unexplained(rule_input)
     if unexplained:
@@ -92,6 +94,7 @@ def cluster_state_at_rest(rule_input: RuleInput) -> Iterator[Finding]:
             evidence=f"{health.pending_tasks} pending tasks (more than {_PENDING_TASKS_MAX} are too many), "
             f"{health.in_flight_fetch} nodes have not yet listed the copies on their disks",
             remedy="wait until GET _cluster/pending_tasks is empty, then try again",
+            tag=FindingTag.PASSES_BY_ITSELF,
         )
 
 
@@ -108,6 +111,7 @@ def no_running_snapshot(rule_input: RuleInput) -> Iterator[Finding]:
             reason="nobody knows whether a snapshot is running" if unknown else "a snapshot is running",
             evidence="GET _snapshot/_status did not answer" if unknown else f"{running} running",
             remedy="wait until GET _snapshot/_status answers with an empty list",
+            tag=None if unknown else FindingTag.PASSES_BY_ITSELF,
         )
 
 
