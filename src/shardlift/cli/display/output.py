@@ -1,8 +1,4 @@
-"""Results go to stdout, as a table or as one JSON document; everything else goes to stderr.
-
-Values come from requests of tenants, from engines and from hosts. So every text passes `printable` or `message` here
-before a terminal sees it, and none of it is read as Rich markup.
-"""
+"""Results go to stdout, as text or as one JSON document; everything else goes to stderr. `layout.py` makes them fit."""
 
 from __future__ import annotations
 
@@ -12,34 +8,32 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
-from rich.cells import cell_len, set_cell_size
 from rich.console import Console
 from rich.text import Text
 
+from shardlift.cli.display.layout import PIPE_WIDTH, Sheet
 from shardlift.errors import RefusedError, ShardliftError
-from shardlift.text.printed import printable
 from shardlift.text.readable import folded
 
 if TYPE_CHECKING:
     from pathlib import Path
-_WIDE = 10_000  # columns: nobody may lose the end of an id or a remedy, so the terminal itself breaks long lines
 
 AsJson = Annotated[bool, typer.Option("--json", help="One JSON document on stdout.")]
 
 
 def stdout() -> Console:
-    return Console(highlight=False, emoji=False, soft_wrap=True, width=_WIDE)
+    return _console(for_errors=False)
 
 
 def stderr() -> Console:
-    return Console(
-        stderr=True, highlight=False, emoji=False, soft_wrap=True, width=None if sys.stderr.isatty() else _WIDE
-    )
+    return _console(for_errors=True)
 
 
-def message(text: str) -> str:
-    """Return a message of ours, which may have several lines. Only the first one starts at the left edge."""
-    return "\n  ".join(map(printable, text.split("\n")))
+def _console(*, for_errors: bool) -> Console:
+    console = Console(stderr=for_errors, highlight=False, emoji=False, markup=False, soft_wrap=True)
+    if not console.is_terminal:
+        console.width = PIPE_WIDTH
+    return console
 
 
 def print_json(document: Mapping[str, object]) -> None:
@@ -48,48 +42,42 @@ def print_json(document: Mapping[str, object]) -> None:
 
 
 def print_fields(fields: Mapping[str, object]) -> None:
-    """One `name  value` line each; None is a dash."""
-    width = max(len(name) for name in fields)
-    console = stdout()
-    for name, value in fields.items():
-        console.print(Text(f"{name:<{width}}  ").append(_shown(value)))
+    """One `name  value` line for each value that is not empty."""
+    Sheet(stdout()).fields(fields).print()
 
 
-def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, empty: str) -> None:
-    """Print `empty` on stderr if there is no row."""
-    lines = [list(columns), *([_shown(cell) for cell in row] for row in rows)]
-    if len(lines) == 1:
+def print_table(
+    columns: Sequence[str], rows: Iterable[Sequence[object]], *, empty: str, drop: Sequence[str] = ()
+) -> None:
+    """Print `empty` on stderr if there is no row. `drop`: the columns that a narrow terminal leaves out, in order."""
+    if listed := list(rows):
+        Sheet(stdout()).table(columns, listed, drop=drop).print()
+    else:
         say(empty)
-        return
-    # Rich's own tables need a second for a thousand rows.
-    widths = [max(map(cell_len, column)) for column in zip(*lines, strict=True)]
-    heading, *rest = ("  ".join(map(set_cell_size, line, widths)).rstrip() for line in lines)
-    stdout().print(Text(heading, style="bold"))
-    sys.stdout.writelines(f"{line}\n" for line in rest)
 
 
 def print_findings(findings: Iterable[Mapping[str, str]], where: str = "", console: Console | None = None) -> None:
     """Print findings, on stdout by default: the reason first, then the evidence and the remedy."""
-    console = console or stdout()
+    sheet = Sheet(console or stdout())
     for found in folded(findings):
-        style = "bold red" if found["severity"] == "block" else "bold"
-        said = printable(f"{where}{found['rule']}: {found['subject']}: {found['reason']}")
-        console.print(Text.assemble((f"{found['severity']}: ", style), said))
-        console.print(Text(f"  seen: {printable(found['evidence'])}"))
-        console.print(Text(f"  remedy: {printable(found['remedy'])}"))
+        lead = Text(f"{found['severity']}: ", "bold red" if found["severity"] == "block" else "bold")
+        sheet.text(f"{where}{found['rule']}: {found['subject']}: {found['reason']}", lead=lead, hang=2)
+        sheet.text(found["evidence"], indent=2, lead="seen: ").text(found["remedy"], indent=2, lead="remedy: ")
+    sheet.print()
 
 
 def say(text: str) -> None:
     """Print a remark for the person at the terminal, on stderr."""
-    stderr().print(Text(message(text)))
+    _message(Sheet(stderr()), text).print()
 
 
-def _shown(value: object) -> str:
-    if value is None or value == "":
-        return "-"
-    if isinstance(value, list | tuple):
-        return ", ".join(map(printable, value)) or "-"
-    return printable(value)
+def _message(sheet: Sheet, text: str, lead: Text | str = "") -> Sheet:
+    """Add a message of ours, which may have several lines. Only the first one starts at the left edge."""
+    first, *rest = text.split("\n")
+    sheet.text(first, lead=lead)
+    for line in rest:
+        sheet.text(line, indent=2)
+    return sheet
 
 
 def print_error(error: ShardliftError, *, as_json: bool) -> None:
@@ -99,14 +87,14 @@ def print_error(error: ShardliftError, *, as_json: bool) -> None:
     """
     if as_json:
         print_json(error.as_dict())
-    console = stderr()
-    console.print(Text.assemble(("error: ", "bold red"), message(error.message)))
+    sheet = _message(Sheet(stderr()), error.message, Text("error: ", "bold red"))
     if error.field is not None and error.value is not None:
-        console.print(Text(f"  {error.field}: {printable(error.value)}"))
-    if isinstance(error, RefusedError) and error.findings:
-        print_findings([finding.as_dict() for finding in error.findings], console=console)
-    elif error.remedy is not None:
-        console.print(Text.assemble(("remedy: ", "bold"), message(error.remedy)))
+        sheet.text(error.value, indent=2, lead=f"{error.field}: ")
+    findings = error.findings if isinstance(error, RefusedError) else ()
+    if error.remedy is not None and not findings:
+        _message(sheet, error.remedy, Text("remedy: ", "bold"))
+    sheet.print()
+    print_findings([finding.as_dict() for finding in findings], console=sheet.console)
 
 
 def print_unexpected(error: BaseException, log: Path, *, as_json: bool) -> None:

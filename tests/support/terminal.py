@@ -1,0 +1,101 @@
+"""Runs `shardlift` in a pseudo-terminal, and reads what a person would see there."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import pty
+import re
+import select
+import struct
+import subprocess
+import sys
+import termios
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from rich.cells import cell_len
+from rich.text import Text
+
+# A live view moves the cursor up and erases lines before it draws them again.
+_REDRAWN = re.compile(r"((?:\r?\x1b\[(?:1A|2K))+)")
+_CURSOR = re.compile(r"\x1b\[\?25[hl]")
+_TO_COPY = re.compile(r" *(?:\S+|(?:shardlift|sudo|export|ssh|curl|GET|PUT|POST|DELETE) .*)")
+_SILENCE_S = 120
+
+
+def too_wide(screen: str, columns: int) -> list[str]:
+    """Return the lines that are wider than the terminal, unless they are one command or one word to copy."""
+    lines = Text.from_ansi(screen).plain.splitlines()
+    return [line for line in lines if cell_len(line) > columns and not _TO_COPY.fullmatch(line)]
+
+
+class Terminal:
+    """One running command."""
+
+    def __init__(self, process: subprocess.Popen, side: int) -> None:
+        self.process = process
+        self._side = side
+        self._received = b""
+
+    def read(self) -> bool:
+        """Wait for more output. Return False once the command has closed the terminal."""
+        assert select.select([self._side], [], [], _SILENCE_S)[0], f"the command is silent after:\n{self.screen}"
+        data = b""
+        with suppress(OSError):
+            data = os.read(self._side, 65_536)
+        self._received += data
+        return bool(data)
+
+    def until(self, pattern: str) -> str:
+        """Return the first screen that matches."""
+        while not (found := [one.plain for one in self.frames if re.search(pattern, one.plain, re.DOTALL)]):
+            assert self.read(), f"the command has ended without {pattern!r}:\n{self.screen}"
+        return found[0]
+
+    def type(self, keys: str) -> None:
+        os.write(self._side, keys.encode())
+
+    def end(self) -> int:
+        """Read all output, and return the exit code."""
+        while self.read():
+            pass
+        return self.process.wait()
+
+    @property
+    def frames(self) -> list[Text]:
+        """The screen before each redrawing, and now, with its colours."""
+        output = _CURSOR.sub("", self._received.decode("utf-8", "replace")).replace("\r\n", "\n")
+        lines, frames = [""], []
+        for at, part in enumerate(_REDRAWN.split(output)):
+            if at % 2:
+                lines = [*lines[: max(len(lines) - part.count("2K"), 0)], ""]
+            elif part:
+                lines[-1:] = part.split("\n")
+                frames.append(Text.from_ansi("\n".join(lines).rstrip()))
+        return frames
+
+    @property
+    def screen(self) -> str:
+        return "".join(one.plain for one in self.frames[-1:])
+
+
+@contextmanager
+def terminal(
+    words: Sequence[str], home: Path, *, columns: int = 80, rows: int = 24, env: Mapping[str, str] | None = None
+) -> Iterator[Terminal]:
+    """Start the command. It ends with the block. Typing `\\x03` is Ctrl-C."""
+    ours, theirs = pty.openpty()
+    fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
+    usual = {name: value for name, value in os.environ.items() if name not in {"COLUMNS", "LINES", "NO_COLOR"}}
+    usual |= {"SHARDLIFT_HOME": str(home), "TERM": "xterm-256color", "LC_ALL": "C.UTF-8"}
+    program = ["setsid", "--ctty", sys.executable, "-m", "shardlift", *words]
+    process = subprocess.Popen(program, stdin=theirs, stdout=theirs, stderr=theirs, env=usual | dict(env or {}))
+    os.close(theirs)
+    try:
+        yield Terminal(process, ours)
+    finally:
+        process.kill()
+        process.wait()
+        os.close(ours)
