@@ -25,10 +25,12 @@ class Stage(Protocol):
     """What faults can change."""
 
     world: World
-    invariants: Invariants
     clock: VirtualClock
     processes: list[Process]
     interceptors: list[TrialInterceptor]
+
+    @property
+    def invariants(self) -> Invariants: ...
 
     def spawn(self, *, reap: bool) -> Process: ...
 
