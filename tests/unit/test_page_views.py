@@ -100,7 +100,7 @@ def test_everybody_sees_that_somebody_has_asked_for_a_pause() -> None:
     found = task_summary(
         standing(STEPS + 3, paused=True), [AuditRecord(START, "ann", "pause", accepted=True)], may_act=False
     )
-    assert plain(found.sentence) == "books pauses after data-2, as ann asked"
+    assert plain(found.sentence) == f"books pauses after {TWO}, as ann asked"
 
 
 def test_limits_need_nobody() -> None:
@@ -108,7 +108,7 @@ def test_limits_need_nobody() -> None:
     one = standing(STEPS, between_nodes=waits, policy=Policy(gates=Gates(search_latency_ms=50)))
     found = summary(one)
     assert (found.facts[0].answer, found.actions, one.state) == ("No", (), State.WAITING)
-    assert "data-2: 90 ms" in plain(found.detail)
+    assert f"{TWO}: 90 ms" in plain(found.detail)
     assert [choice.sure != "" for choice in choices(one) if choice.key == "remove_gates"] == [True]
 
 
@@ -117,10 +117,10 @@ def test_a_command_for_a_host_stands_once_and_whole() -> None:
     asked = Wait(WaitKind.HOST, f"you: on {ONE}, run `{line}`", {"task_id": "t", "node": ONE, "todo": f"run `{line}`"})
     one = with_row(standing(6, policy=Policy(by_hand=True)), 6, progress=asked.as_progress())
     found = summary(one)
-    assert (plain(found.sentence), found.commands) == ("books waits for you: run this on data-1", (line,))
+    assert (plain(found.sentence), found.commands) == (f"books waits for you: run this on {ONE}", (line,))
     assert "apt-get" not in found.detail
     away = with_row(standing(10, policy=Policy(by_hand=True)), 10, progress=asked.as_progress())
-    assert plain(summary(away).sentence) == "books waits until data-1 is back"
+    assert plain(summary(away).sentence) == f"books waits until {ONE} is back"
     again = summary(with_row(away, 10, progress=asked.as_progress() | {"came_back_as": "opensearch:2.19.4"}))
     assert again.detail == "It has come back with its old release: run the command below."
 
@@ -143,7 +143,7 @@ def test_a_canary_is_in_no_hurry_unless_replicas_are_missing() -> None:
 def test_a_node_is_down_only_if_nothing_explains_it() -> None:
     assert standing(8, there=(TWO, THREE)).down == (), "the task has stopped it"
     assert standing(8, there=(TWO,)).down == (THREE,)
-    assert plain(must_act(standing(8, there=(TWO,)), may_act=True).why) == "data-3 is down"
+    assert plain(must_act(standing(8, there=(TWO,)), may_act=True).why) == "books-ess-esn-3-1 is down"
     done = standing(STEPS, there=(TWO, THREE))
     assert done.down == (ONE,)
     assert replace(done, seen=replace(done.seen, at=START + timedelta(minutes=9))).down == (), "that reading is old"

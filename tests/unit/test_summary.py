@@ -19,7 +19,7 @@ from shardlift.server.web.views.markup import drawn
 from shardlift.summary.brief import brief
 from shardlift.summary.data import Action, ActionKind, State
 from shardlift.summary.phase import Absence, away_nodes
-from shardlift.summary.wording import text, when
+from shardlift.summary.wording import named, text, when
 from tests.support.clusters.samples import START, document
 from tests.unit.test_page_views import ONE, STEPS, TWO, plain, standing, summary, with_row
 
@@ -55,9 +55,9 @@ def test_a_failed_task_begins_with_its_cause_and_its_next_step(books) -> None:
 
 
 def test_a_text_is_plain_and_only_the_page_has_markup() -> None:
-    said = text("{} since {}: {}", standing().names.one(ONE), when(START, START), "<b>{}\x1b")
+    said = text("{} since {}: {}", named(ONE), when(START, START), "<b>{}\x1b")
     assert said == f"{ONE} since 02:23 UTC: <b>{{}}\\x1b"
-    assert plain(said) == "data-1 since 02:23: <b>{}\\x1b"
+    assert plain(said) == f"{ONE} since 02:23: <b>{{}}\\x1b"
     assert ("<time " in str(drawn(said)), "<b>" in str(drawn(said))) == (True, False)
 
 
@@ -73,7 +73,7 @@ def test_a_task_that_prepares_its_hosts_needs_nobody(capsys) -> None:
     one = with_row(one, 0, status=StepStatus.WAITING, begin=None, progress={})
     found = summary(one)
     assert (found.state, found.facts[0].answer) == (State.RUNNING, "No")
-    assert plain(found.detail) == "Now the host of data-1 gets opensearch:3.4.0; the host of data-2 rehearses."
+    assert plain(found.detail) == f"Now the host of {ONE} gets opensearch:3.4.0; the host of {TWO} rehearses."
     assert (brief(one, may_act=True), task_state(one.task)) == (("", "Prepares its hosts"), "prepares")
     print_summary(SummaryDocument.model_validate(found).model_dump())
     assert capsys.readouterr().out.startswith(f"books prepares its hosts for the upgrade.\nNow the host of {ONE} gets")
@@ -114,8 +114,8 @@ def test_a_cause_is_read_from_its_key_and_an_older_row_shows_its_error() -> None
         evidence = {"error": "it ended: no heap", **keys}
         return plain(summary(with_row(one, 10, status=StepStatus.FAILED, evidence=evidence)).sentence)
 
-    assert said(cause="no heap") == "books: data-1 does not start. No heap"
-    assert said() == "books: data-1 does not start. It ended: no heap"
+    assert said(cause="no heap") == f"books: {ONE} does not start. No heap"
+    assert said() == f"books: {ONE} does not start. It ended: no heap"
 
 
 def test_only_a_canary_that_is_known_to_be_empty_is_called_harmless() -> None:

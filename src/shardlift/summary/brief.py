@@ -9,7 +9,7 @@ from shardlift.summary.of_cluster import too_old
 from shardlift.summary.of_task import cause_of, ends_in_s
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing, Trouble
-from shardlift.summary.wording import NOUNS, about, at_time, count, text, when
+from shardlift.summary.wording import NOUNS, about, at_time, count, message, named, some, text, when
 
 
 def brief(one: Standing, *, may_act: bool) -> tuple[str, str]:
@@ -25,7 +25,7 @@ def _trouble(one: Standing) -> tuple[str, str]:
             "Red:",
             f"{count(sum(one.seen.lost.values()), 'shard has', 'shards have')} no copy, so searches there fail",
         )
-    return text("{} {} down", one.names.some(one.down), "is" if len(one.down) == 1 else "are"), ""
+    return text("{} {} down", some(one.down), "is" if len(one.down) == 1 else "are"), ""
 
 
 def _work(one: Standing, may_act: bool) -> tuple[str, str]:
@@ -41,12 +41,12 @@ def _work(one: Standing, may_act: bool) -> tuple[str, str]:
         return "", f"Begins after {queued}" if queued else f"Goes on by itself; {step}"
     if task is None or one.phase is Phase.INCOMPLETE:
         return "Is not complete:", "its creation or deletion runs, or has broken off"
-    node, left_s = one.names.one(task.shown_node or ""), ends_in_s(one)
+    node, left_s = named(task.shown_node or ""), ends_in_s(one)
     runs = f"The {NOUNS[task.kind]} runs"
     if left_s is not None:
         runs = text("Done in {} ({})", about(left_s), when(one.now + timedelta(seconds=left_s), one.now))
     opens = at_time(task.hold_until, one.now) if task.hold_until else ""
-    cause = one.names.message(cause_of(one.failure)) if one.failure else ""
+    cause = message(cause_of(one.failure)) if one.failure else ""
     return {
         Phase.FAILED: (text("Failed at {}:", node), cause),
         Phase.APPROVAL: (f"Waits for {your} approval", "of the first node"),

@@ -9,7 +9,7 @@ from shardlift.model.time_series import Served
 from shardlift.planning.snapshots import LastSnapshots
 from shardlift.summary.data import Fact
 from shardlift.summary.standing import Standing, Trouble
-from shardlift.summary.wording import ENGINES, count, ms, release, text, when
+from shardlift.summary.wording import ENGINES, count, ms, release, some, text, when
 
 _SLOWER = 1.5  # times as slow as before
 _SLOWER_MS = 20  # and by so much at least
@@ -22,7 +22,7 @@ def must_act(standing: Standing, *, may_act: bool, answer: str = "No", why: str 
         return Fact(label, "Yes", "The cluster does not answer")
     if standing.down:
         verb = "is" if len(standing.down) == 1 else "are"
-        return Fact(label, "Yes", text("{} {} down", standing.names.some(standing.down), verb))
+        return Fact(label, "Yes", text("{} {} down", some(standing.down), verb))
     if standing.trouble is Trouble.RED:
         return Fact(label, "Yes", "The cluster is red")
     if standing.seen.health is None and answer == "No" and not standing.away:

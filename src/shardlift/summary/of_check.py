@@ -15,7 +15,7 @@ from shardlift.planning.estimates.first_estimate import batches_s, guess_s
 from shardlift.service.clusters.existing import ExistingReport, restart_under_way
 from shardlift.summary.data import Action, ActionKind, Fact, State, Step, Summary
 from shardlift.summary.facts import last_snapshot
-from shardlift.summary.wording import Names, about, between, count, joined, message, release, sentence, size, text
+from shardlift.summary.wording import about, between, count, joined, message, named, release, sentence, size, text
 from shardlift.text.printed import command
 from shardlift.text.readable import folded
 from shardlift.work.checking.reports import CheckReport
@@ -115,13 +115,13 @@ def _things(number: int) -> str:
 
 def _title(cluster: Cluster, found: Found) -> str:
     own = found["subject"] == cluster.name
-    return Names(cluster).message(sentence(found["reason"]) if own else f"{found['subject']}: {found['reason']}.")
+    return message(sentence(found["reason"]) if own else f"{found['subject']}: {found['reason']}.")
 
 
 def _step(cluster: Cluster, found: Found, image: str) -> Step:
     request = _REQUEST.fullmatch(found["remedy"])
     remedy = "This request changes that:" if request else sentence(found["remedy"])
-    words = Names(cluster).message(f"Seen: {found['evidence']}. {remedy}")
+    words = message(f"Seen: {found['evidence']}. {remedy}")
     action = _action(cluster, found, image) if cluster.id else None  # otherwise Shardlift has only read the cluster
     return Step(
         _title(cluster, found), words, request[1] if request else "", (action,) if action else (), found["rule"]
@@ -166,14 +166,14 @@ def costs(
         Fact(
             "Nodes that answer", f"At least {nodes - most} of {nodes}", "Clients must try another node if one is away"
         ),
-        _data(cluster, plans[0], reports[0].forecast, moved),
+        _data(plans[0], reports[0].forecast, moved),
         Fact(_WAY_BACK, "Taken first", "No node stops until it is complete")
         if snapshot
         else last_snapshot(reports[0].snapshots, now, _WAY_BACK),
     )
 
 
-def _data(cluster: Cluster, plan: Plan, forecast: Forecast | None, moved: int) -> Fact:
+def _data(plan: Plan, forecast: Forecast | None, moved: int) -> Fact:
     """Return how many bytes travel, and from where."""
     giving = [node for node in plan.nodes if node.leaving is not None and node.leaving.copies]
     empty = [node.name for node in plan.nodes if node.fresh_data or node.host]
@@ -183,7 +183,7 @@ def _data(cluster: Cluster, plan: Plan, forecast: Forecast | None, moved: int) -
     elif empty:
         filled = [one for one in (forecast.nodes if forecast else ()) if one.name in empty]
         moved, copies = moved + sum(one.rebuilt_bytes for one in filled), sum(one.rebuilt for one in filled)
-        who = text("{} returns", Names(cluster).message(empty[0])) if len(empty) == 1 else f"{len(empty)} nodes return"
+        who = text("{} returns", named(empty[0])) if len(empty) == 1 else f"{len(empty)} nodes return"
         rebuilt = f"; {count(copies, 'copy is', 'copies are')} rebuilt from others" if copies else ""
         source = text("{} empty{}", who, rebuilt)
     else:

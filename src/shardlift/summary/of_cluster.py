@@ -12,7 +12,20 @@ from shardlift.summary.data import Action, ActionKind, Fact, State, Step, Summar
 from shardlift.summary.facts import must_act, releases, users
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing, Trouble
-from shardlift.summary.wording import NOUNS, at_time, count, cut, message, ms, release, sentence, text, when
+from shardlift.summary.wording import (
+    NOUNS,
+    at_time,
+    count,
+    cut,
+    message,
+    ms,
+    named,
+    release,
+    sentence,
+    some,
+    text,
+    when,
+)
 from shardlift.text.printed import command
 
 _TODO_MAX = 3
@@ -69,11 +82,11 @@ def _incomplete(standing: Standing) -> Summary:
 
 def trouble_summary(standing: Standing, *, may_act: bool) -> Summary:
     """Return the summary of a cluster that is silent or red, or that misses nodes."""
-    cluster, seen, names = standing.cluster, standing.seen, standing.names
-    down = text("{} {} down", names.some(standing.down), "is" if len(standing.down) == 1 else "are")
+    cluster, seen = standing.cluster, standing.seen
+    down = text("{} {} down", some(standing.down), "is" if len(standing.down) == 1 else "are")
     if standing.trouble is Trouble.SILENT:
         said = text("{} has not answered since {}", cluster.name, when(seen.since or seen.at, standing.now))
-        detail: str = names.message(sentence(cut(seen.problem)))
+        detail: str = message(sentence(cut(seen.problem)))
     elif standing.trouble is Trouble.RED:
         said = text("{} is red: {} no copy", cluster.name, count(sum(seen.lost.values()), "shard has", "shards have"))
         detail = text(
@@ -93,7 +106,7 @@ def trouble_summary(standing: Standing, *, may_act: bool) -> Summary:
 
 
 def _repairs(standing: Standing) -> Iterator[Step]:
-    cluster, names, task = standing.cluster, standing.names, standing.task
+    cluster, task = standing.cluster, standing.task
     half = [name for name in standing.down if name in left_half_done(task)]
     if (
         half
@@ -102,7 +115,7 @@ def _repairs(standing: Standing) -> Iterator[Step]:
         and (again := _upgrade_again(standing, "Repair it"))
     ):
         why = "It may have half of the new release. A new upgrade repairs it first, and you see the plan before."
-        yield Step(text("The upgrade has ended at {}", names.some(half)), why, actions=(again,))
+        yield Step(text("The upgrade has ended at {}", some(half)), why, actions=(again,))
         return
     nodes = standing.down or (tuple(node.name for node in cluster.nodes) if standing.trouble is Trouble.SILENT else ())
     if not nodes:
@@ -111,14 +124,14 @@ def _repairs(standing: Standing) -> Iterator[Step]:
     if kind_of(cluster.driver).created:
         yield Step("See whether the engines run", command=command("shardlift cluster show {}", cluster.name))
     else:
-        where = names.some(nodes) if standing.down else "a host"
+        where = some(nodes) if standing.down else "a host"
         look = command("sudo journalctl --unit {} --since '1 hour ago'", standing.unit) if standing.unit else _LOOK
         yield Step(text("See on {} why the engine has ended", where), command=look)
     if kind_of(cluster.driver).by_hand or cluster.busy_with is not None or half:
         start = command("sudo systemctl start {}", standing.unit) if standing.unit else ""
         yield Step("Remove the cause, then start the engine there", command=start)
     else:
-        single = [(text("Start {}", names.message(name)), name) for name in nodes]
+        single = [(text("Start {}", named(name)), name) for name in nodes]
         offers = single if standing.down and len(nodes) <= _TODO_MAX else [(text("Start the nodes"), "")]
         actions = tuple(
             Action(ActionKind.START_NODES, label, main=not at, cluster_id=cluster.id, node=node)

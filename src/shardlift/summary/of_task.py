@@ -26,11 +26,13 @@ from shardlift.summary.wording import (
     joined,
     message,
     ms,
+    named,
     part_of,
     release,
     roughly,
     sentence,
     size,
+    some,
     span,
     text,
     when,
@@ -132,12 +134,12 @@ class _Teller:
     # it works
 
     def prepares(self) -> Summary:
-        waits, names = self.task.waits, self.standing.names
+        waits = self.task.waits
         assert waits is not None, "that is this phase"
         hosts = found if isinstance(found := waits.evidence.get("hosts"), dict) else {}
-        doing = [text("the host of {} {}", names.one(node), what) for node, what in list(hosts.items())[:_HOSTS_MAX]]
+        doing = [text("the host of {} {}", named(node), what) for node, what in list(hosts.items())[:_HOSTS_MAX]]
         more = count(len(hosts) - len(doing), "more host works", "more hosts work") if len(hosts) > len(doing) else ""
-        now = text("Now {}.", joined((*doing, more), "; ")) if hosts else names.message(f"It waits for {waits.reason}.")
+        now = text("Now {}.", joined((*doing, more), "; ")) if hosts else message(f"It waits for {waits.reason}.")
         third = Fact("Nodes left", str(self._left), "None stops before all hosts are ready")
         said = text("{} prepares its hosts for the {}", self._name, self._noun)
         return self._summary(said, now, third, self._action(ActionKind.PAUSE))
@@ -163,14 +165,14 @@ class _Teller:
         rows = [row for row in self.task.steps if row.status is StepStatus.RUNNING]
         if not rows:
             return "Shardlift prepares the next node."
-        row, names = rows[0], self.standing.names
-        waits = text(" It waits for {}.", names.message(row.waits.reason)) if row.waits is not None else ""
+        row = rows[0]
+        waits = text(" It waits for {}.", message(row.waits.reason)) if row.waits is not None else ""
         if row.work_done:
             return text("All nodes are done, and Shardlift restores its settings.{}", waits)
         moved, left = next(((gone, left) for one, gone, left in evacuations(self.task) if one is row), (0, 0))
         if left:
             so_far = part_of(moved, moved + left)
-            return text("Now {} gives its data to the others: {}. It still answers.", names.one(row.node), so_far)
+            return text("Now {} gives its data to the others: {}. It still answers.", named(row.node), so_far)
         new = f" {self._target}" if self.task.kind is TaskKind.UPGRADING else ""
         does = (
             "gets ready" if row.order < SubStep.NODE_SHUTDOWN
@@ -180,7 +182,7 @@ class _Teller:
             else "catches up"
         )  # fmt: skip
         more = f", as {count(len(rows) - 1, 'other node does', 'other nodes do')}" if len(rows) > 1 else ""
-        return text("Now {} {}{}.{}", names.one(row.node), does, more, waits)
+        return text("Now {} {}{}.{}", named(row.node), does, more, waits)
 
     def _progress(self) -> Fact:
         task, now = self.task, self.standing.now
@@ -195,7 +197,7 @@ class _Teller:
 
     def pauses(self) -> Summary:
         by, current = self._by("pause"), self.task.current
-        where = text("after {}", self.standing.names.some(current)) if current else "before the next node"
+        where = text("after {}", some(current)) if current else "before the next node"
         said = text("{} pauses {}, as {} asked", self._name, where, by.who if by else "someone")
         third = Fact("Then", "It waits", "until someone resumes it")
         return self._summary(said, self._now(), third, self._action(ActionKind.RESUME))
@@ -234,7 +236,7 @@ class _Teller:
     def _over_limits(self) -> str:
         found = self.task.waits.evidence.get("findings") if self.task.waits else None
         seen = [f"{one['subject']}: {one['evidence']}" for one in found] if isinstance(found, list) else []
-        return self.standing.names.message(f"It is above your limits. {'; '.join(seen[:3])}.") if seen else ""
+        return message(f"It is above your limits. {'; '.join(seen[:3])}.") if seen else ""
 
     def queue(self) -> Summary:
         before = count(self.task.queue_position or 1, "cluster")
@@ -243,7 +245,7 @@ class _Teller:
 
     def unreached(self) -> Summary:
         assert self.task.between_nodes is not None, "that is this phase"
-        reason = self.standing.names.message(f"It waits for {self.task.between_nodes.reason}.")
+        reason = message(f"It waits for {self.task.between_nodes.reason}.")
         said = text("{} waits, because Shardlift cannot reach it or one of its hosts", self._name)
         return self._summary(
             said,
@@ -258,7 +260,7 @@ class _Teller:
     def approval(self) -> Summary:
         standing = self.standing
         node = next(node.name for node in self.task.plan.nodes if node.canary)
-        one, since = standing.names.one(node), self.task.steps_of(node)[SubStep.CLUSTER_REJOIN].begin or standing.now
+        one, since = named(node), self.task.steps_of(node)[SubStep.CLUSTER_REJOIN].begin or standing.now
         ask = "look at its first new node, then approve it" if self.may_act else "its first new node needs an approval"
         evidence = {} if self.task.waits is None else self.task.waits.evidence
         empty = evidence.get("copies_held") == 0
@@ -268,7 +270,7 @@ class _Teller:
             when(since, standing.now),
         )  # fmt: skip
         then = count(self._left - 1, "node follows", "nodes follow")
-        approve = self._action(ActionKind.APPROVE, text("Approve {}", standing.names.message(node)), main=True)
+        approve = self._action(ActionKind.APPROVE, text("Approve {}", named(node)), main=True)
         third = self._after("After the approval", then)
         said = text("{} waits for {}: {}", self._name, self._you, ask)
         missing = str(evidence.get("missing_replicas", ""))
@@ -278,16 +280,16 @@ class _Teller:
         return self._summary(said, detail, third, approve, act="Yes", why=why)
 
     def by_hand(self) -> Summary:
-        waits, names = self.task.waits, self.standing.names
+        waits = self.task.waits
         assert waits is not None, "that is this phase"
         node, todo = str(waits.evidence.get("node", "")), str(waits.evidence.get("todo", ""))
-        one, commands = names.one(node), tuple(_COMMAND.findall(todo))
+        one, commands = named(node), tuple(_COMMAND.findall(todo))
         third = Fact("Then", "Nobody confirms anything", text("Shardlift sees that {} is back, and goes on", one))
         asks = f"{self._name} waits for {self._you}"
         if not todo:  # something has gone wrong on the hosts
             problem = str(waits.evidence.get("problem", ""))
-            said = text("{}: {}", asks, names.message(cut(problem))) if problem else asks
-            detail = names.message(sentence(problem or f"It waits for {waits.reason}"))
+            said = text("{}: {}", asks, message(cut(problem))) if problem else asks
+            detail = message(sentence(problem or f"It waits for {waits.reason}"))
             return self._summary(said, detail, third, act="Yes", why="Now")
         words = todo if len(commands) != 1 else _COMMAND.sub("the command below", todo)
         came_back = "came_back_as" in waits.evidence
@@ -331,9 +333,9 @@ class _Teller:
         if row is None:
             said = text("{}: the {} has failed. {}", self._name, self._noun, message(cut(self.task.fail_message or "")))
             return self._summary(said, "", third, retry, act="Yes")
-        one, cause, log = standing.names.one(row.node), cause_of(row), _log_of(row)
+        one, cause, log = named(row.node), cause_of(row), _log_of(row)
         what = "does not start" if row.order == SubStep.NODE_START else f"has failed at its {row.name.lower()}"
-        said = text("{}: {} {}. {}", self._name, one, what, standing.names.message(sentence(cause).removesuffix(".")))
+        said = text("{}: {} {}. {}", self._name, one, what, message(sentence(cause).removesuffix(".")))
         runs = next((node.version for node in standing.seen.nodes if node.name == row.node), None)
         state = (
             text("{} is down.", one) if row.node in standing.down else text("{} runs {}.", one, runs) if runs else ""
@@ -353,22 +355,21 @@ class _Teller:
         )
 
     def _remedies(self, row: StepRow) -> tuple[Step, ...]:
-        cluster, names = self.standing.cluster, self.standing.names
+        cluster = self.standing.cluster
         if (option := str(row.evidence.get("jvm_option", ""))) and not kind_of(cluster.driver).created:
             files = f"{self.standing.config}/jvm.options"
             find = command("sudo grep -rn -e {} {} {}", option.lstrip("+-"), files, f"{files}.d/")
             find = find if self.standing.config else ""
-            return (Step(text("Find the option on {}, and remove it", names.one(row.node)), command=find),)
+            return (Step(text("Find the option on {}, and remove it", named(row.node)), command=find),)
         found = row.evidence.get("findings")
         findings = found[:3] if isinstance(found, list) else []
         todo = [
-            Step(names.message(f"{one['subject']}: {one['reason']}"), message(sentence(one["remedy"])))
-            for one in findings
+            Step(message(f"{one['subject']}: {one['reason']}"), message(sentence(one["remedy"]))) for one in findings
         ]
         error, remedy = str(row.evidence.get("error", "")), str(row.evidence.get("remedy", "remove the cause"))
         error = "" if cause_of(row) == _whole_cause(row) else error  # the sentence has a short cause already
         return tuple(todo) or (
-            Step("Remove the cause", names.message(" ".join(map(sentence, filter(None, (error, remedy)))))),
+            Step("Remove the cause", message(" ".join(map(sentence, filter(None, (error, remedy)))))),
         )
 
     # it has ended
@@ -383,7 +384,7 @@ class _Teller:
         label = "Upgrade the others" if standing.done else "Plan it again"
         rest = check_upgrade(standing.cluster, label, task.image_id)
         actions = (rest,) if task.kind is TaskKind.UPGRADING and not standing.superseded else ()
-        detail = joined((ended, standing.names.message(cause), now))
+        detail = joined((ended, message(cause), now))
         summary = self._summary(said, detail, Fact("Nodes done", done), *actions)
         return replace(summary, state=State.UNKNOWN if standing.trouble is None else State.TROUBLE)
 

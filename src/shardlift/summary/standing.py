@@ -27,7 +27,6 @@ from shardlift.planning.estimates.eta import Eta, eta
 from shardlift.releases.packages import config_of, unit_of
 from shardlift.summary.data import State
 from shardlift.summary.phase import Phase, away_nodes, phase_of
-from shardlift.summary.wording import Names
 from shardlift.watching.monitor import Reading
 
 _ELECTION = timedelta(seconds=30)  # while a node is away, a cluster may be without a master for a moment
@@ -70,10 +69,6 @@ class Standing:
     series: TimeSeries = field(default_factory=TimeSeries)
     superseded: bool = False
     units: Mapping[str, str] = field(default_factory=dict)
-
-    @cached_property
-    def names(self) -> Names:
-        return Names(self.cluster)
 
     @cached_property
     def phase(self) -> Phase:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import zip_longest
 from typing import Self
 
-from shardlift.model import Cluster, EngineKind, TaskKind
+from shardlift.model import EngineKind, TaskKind
 from shardlift.text import readable
 from shardlift.text.printed import printable
 
@@ -27,15 +26,13 @@ _NAMES_MAX, _CAUSE_MAX, _WHOLE_MS = 3, 120, 10
 @dataclass(frozen=True, slots=True)
 class NodeName:
     words: str
-    short: str
 
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """A message of Shardlift, with commands between backticks. `short`: the same with the short names of nodes."""
+    """A message of Shardlift, with commands between backticks."""
 
     words: str
-    short: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +87,7 @@ def _parts(value: object) -> tuple[Part, ...]:
 
 
 def message(words: str) -> Text:
-    return Text(Message(words, words))
+    return Text(Message(words))
 
 
 def sentence(words: str) -> str:
@@ -173,29 +170,14 @@ def at_time(at: datetime, now: datetime) -> Text:
     return text("{} {}", "at" if abs((at - now).total_seconds()) < _DAY_S / 2 else "on", when(at, now))
 
 
-class Names:
-    """The nodes of a cluster as the page shows them: `data-03` for `warehouse-ess-esn-3-1`. Other names stay."""
+def named(node: str) -> Text:
+    """Return the name of a node, which the page does not break at its hyphens."""
+    return Text(NodeName(node))
 
-    def __init__(self, cluster: Cluster) -> None:
-        self._form = re.compile(rf"{re.escape(cluster.name)}-ess-(?:(cold|client|master)-)?esn-(\d+)-1")
-        self._digits = len(str(len(cluster.nodes)))
 
-    def short(self, words: str) -> str:
-        """Return a name, or a text with names in it. Commands keep the whole names."""
-        return "`".join(
-            part if at % 2 else self._form.sub(lambda one: f"{one[1] or 'data'}-{one[2].zfill(self._digits)}", part)
-            for at, part in enumerate(words.split("`"))
-        )
-
-    def one(self, name: str) -> Text:
-        return Text(NodeName(name, self.short(name)))
-
-    def message(self, words: str) -> Text:
-        return Text(Message(words, self.short(words)))
-
-    def some(self, names: Sequence[str]) -> Text:
-        """Return `a`, `a and b`, or `a, b, c and 4 more`."""
-        shown = [self.one(name) for name in names[:_NAMES_MAX]]
-        if len(names) > _NAMES_MAX:
-            shown.append(text("{} more", len(names) - _NAMES_MAX))
-        return joined((joined(shown[:-1], ", "), *shown[-1:]), " and ")
+def some(nodes: Sequence[str]) -> Text:
+    """Return `a`, `a and b`, or `a, b, c and 4 more`."""
+    shown = [named(node) for node in nodes[:_NAMES_MAX]]
+    if len(nodes) > _NAMES_MAX:
+        shown.append(text("{} more", len(nodes) - _NAMES_MAX))
+    return joined((joined(shown[:-1], ", "), *shown[-1:]), " and ")

@@ -144,14 +144,14 @@ def test_a_window_needs_nobody_and_a_node_that_is_down_does(site: Site, context:
     page.get_by_label("Yes, outside the maintenance window").check()
     press(page, "Begin now")
 
-    see(page, "data-3 does not start")
+    see(page, "books-ess-esn-3-1 does not start")
     press(page, "More")
     for typed in ("shelf", "books"):
         page.get_by_label("To confirm").fill(typed)
         press(page, "End the upgrade")
         if typed == "shelf":
             expect(page.locator("#error-confirm")).to_contain_text("The cluster is called books")
-    see(page, "books: data-3 is down")
+    see(page, "books: books-ess-esn-3-1 is down")
     expect(fact(page, "Must you act?")).to_contain_text("Yes")
     press(page, "Repair it")
     expect(page.locator("#node-1")).to_contain_text("is repaired")
@@ -213,7 +213,7 @@ def test_other_work_by_clicks(site: Site, context: BrowserContext) -> None:
     site.add("books", "opensearch:2.19.4", 6, {"speed": 200})
     site.ask("POST", "faults", {"cluster": "books", "kind": "dies", "node": node("books", 2)})
     page = site.sign_in(context, "/clusters/books")
-    press(page, "Start data-2")
+    press(page, "Start books-ess-esn-2-1")
     see(page, "books is well")
     follow(page, "Take a snapshot")
     page.get_by_label("Name").fill("No Name")

@@ -58,7 +58,7 @@ def test_a_node_that_is_not_dead_and_a_planned_way_back(site: Site, context: Bro
     page.get_by_label("The node is dead").check()
     press(page, "See the plan")
     see(page, "but it is not dead")
-    expect(page.locator("#facts")).to_contain_text("data-1 returns empty; 10 copies are rebuilt from others")
+    expect(page.locator("#facts")).to_contain_text("books-ess-esn-1-1 returns empty; 10 copies are rebuilt from others")
     assert "keeps its data" not in page.content()
     press(page, "Start")
     expect(page.locator("main")).to_contain_text("It is rebuilt from the other copies")

@@ -21,8 +21,8 @@ STATES = {
     "by_hand": ("prod-eu waits for you: work on data-", "Yes"),
     "window": ("sessions continues by itself on", "No"),
     "paused": ("metrics is paused after node", "Yes"),
-    "failed": ("audit-log: data-3 does not start. Unrecognized VM option 'Nonsense'", "Yes"),
-    "aborted": ("orders: data-3 is down", "Yes"),
+    "failed": ("audit-log: audit-log-ess-esn-3-1 does not start. Unrecognized VM option 'Nonsense'", "Yes"),
+    "aborted": ("orders: orders-ess-esn-3-1 is down", "Yes"),
     "done": ("books runs OpenSearch 3.4.0", None),
     "old_indices": ("mail-archive waits for you: 5 indices are too old for Elasticsearch 9.2.8", "Yes"),
     "running": ("search-prod upgrades node", "No"),
@@ -41,8 +41,8 @@ def agrees_with_the_cluster(site: Site, page: Page, name: str) -> None:
     tasks = site.ask("GET", f"clusters/{name}/tasks")["tasks"]
     if name in {"search-prod", "warehouse", "shop"}:  # they move on, or say nothing
         return
-    down = [f"data-{one['name'].split('-')[-2]}" for one in nodes if one["version"] is None]
-    assert sorted(set(re.findall(r"(data-\d+) is down", said))) == down, said
+    down = [one["name"] for one in nodes if one["version"] is None]
+    assert sorted(set(re.findall(r"([\w-]+-esn-\d+-1) is down", said))) == down, said
     if page.locator("#progress").count():
         done = f"{tasks[0]['nodes_completed']} of {len(nodes)} nodes done"
         expect(page.locator("#progress")).to_have_attribute("aria-label", done)

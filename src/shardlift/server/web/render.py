@@ -67,7 +67,7 @@ def environment() -> Environment:
     made.filters |= {name: getattr(wording, name) for name in ("sentence", "size", "part_of", "span", "ms", "when")}
     made.filters |= {"printable": printable, "rich": rich, "button": button_of, "with_cause": with_cause}
     made.globals |= {"count": wording.count, "release": wording.release, "nouns": wording.NOUNS, "nodes": nodes}
-    made.globals |= {"version": __version__, "Role": Role, "State": State, "Phase": Phase}
+    made.globals |= {"some": wording.some, "version": __version__, "Role": Role, "State": State, "Phase": Phase}
     return made
 
 

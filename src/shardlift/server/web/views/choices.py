@@ -9,7 +9,7 @@ from shardlift.hosts.kinds import kind_of
 from shardlift.model import Task, TaskKind, TaskStatus
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
-from shardlift.summary.wording import NOUNS, count, joined, text
+from shardlift.summary.wording import NOUNS, count, joined, some, text
 from shardlift.text.printed import command
 
 _VERBS = {Phase.APPROVAL: "approve", Phase.PAUSED: "resume", Phase.PAUSES: "resume", Phase.FAILED: "retry"}
@@ -96,11 +96,11 @@ def next_node(task: Task) -> str | None:
 
 
 def _after_abort(standing: Standing, task: Task) -> str:
-    names, done = standing.names, len(standing.done)
+    done = len(standing.done)
     away = [name for name in task.current if name in standing.away and name not in standing.done]
     down = [name for name in task.current if name in standing.down]
-    first = text("Shardlift finishes {} first.", names.some(away)) if away and not task.policy.by_hand else ""
-    stays = text("{} stays down until someone repairs it.", names.some(down)) if down else ""
+    first = text("Shardlift finishes {} first.", some(away)) if away and not task.policy.by_hand else ""
+    stays = text("{} stays down until someone repairs it.", some(down)) if down else ""
     done += len(away) if first else 0
     if not done:
         return joined((stays or "No node changes.", "Shardlift restores all settings."))

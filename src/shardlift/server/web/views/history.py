@@ -10,7 +10,7 @@ from shardlift.model import Policy, StepStatus, Strategy, SubStep, Task, TaskKin
 from shardlift.store.journal import SettingChange
 from shardlift.summary.data import AuditRecord, State
 from shardlift.summary.standing import Standing
-from shardlift.summary.wording import NOUNS, count, joined, quantity, span, text
+from shardlift.summary.wording import NOUNS, count, joined, named, quantity, span, text
 
 _ACTIONS = {
     "approve": "approved the first node",
@@ -46,7 +46,7 @@ class Moment:
 
 def moments(standing: Standing, task: Task, records: Iterable[AuditRecord]) -> list[Moment]:
     """Return what has happened, the newest first: begin and end of each node, failures, and what people have done."""
-    noun, names, found = NOUNS[task.kind], standing.names, []
+    noun, found = NOUNS[task.kind], []
     for record in records:
         did = f"started the {noun}" if record.begins else _ACTIONS.get(record.action, f"requested {record.action}")
         said = text("{} {}{}", record.who, did, "" if record.accepted else ", but it was refused")
@@ -63,14 +63,12 @@ def moments(standing: Standing, task: Task, records: Iterable[AuditRecord]) -> l
     for row in (row for row in task.steps if row.begin is not None):
         begin = task.steps_of(row.node)[0].begin if row.order == SubStep.TASK_STATUS_UPDATE else None
         if row.status is StepStatus.FAILED and row.end is not None:
-            found.append(
-                Moment(row.end, State.TROUBLE, text("{} failed at its {}", names.one(row.node), row.name.lower()))
-            )
+            found.append(Moment(row.end, State.TROUBLE, text("{} failed at its {}", named(row.node), row.name.lower())))
         elif row.order == SubStep.DATA_MIGRATION and row.begin is not None:
-            found.append(Moment(row.begin, State.RUNNING, text("{} began", names.one(row.node))))
+            found.append(Moment(row.begin, State.RUNNING, text("{} began", named(row.node))))
         elif begin is not None and (done_at := row.done_at) is not None:
             took = span((done_at - begin).total_seconds())
-            found.append(Moment(done_at, State.OK, text("{} {}, after {}", names.one(row.node), new, took)))
+            found.append(Moment(done_at, State.OK, text("{} {}, after {}", named(row.node), new, took)))
     if task.ended_at is not None:
         good = task.status is TaskStatus.SUCCESS
         found.append(

@@ -29,10 +29,10 @@ def drawn(value: object) -> object:
 
 def _part(part: Part) -> str:
     match part:
-        case NodeName(name, short):
-            return Markup('<span class="nb" title="{}">{}</span>').format(printable(name), printable(short))
-        case Message(_, short):
-            return rich(short)
+        case NodeName(name):
+            return Markup('<span class="nb">{}</span>').format(printable(name))
+        case Message(words):
+            return rich(words)
         case Quantity(words):
             return Markup(re.sub(r"(\d) ", r"\1&nbsp;", str(escape(words))))
         case Time(at, form, utc):  # our script turns it into the reader's zone
