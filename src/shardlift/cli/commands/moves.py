@@ -13,7 +13,7 @@ from shardlift.cli.commands.upgrades import print_report, say_verdict
 from shardlift.cli.connection.session import client_of, session_of
 from shardlift.cli.display.activities import post_watched
 from shardlift.cli.display.output import AsJson, print_json, say
-from shardlift.cli.options.common import ByHand, ClusterRef, Gate, HostCommand, Window, policy_body, types_of
+from shardlift.cli.options.common import ByHand, ClusterRef, Gate, HostCommand, Verbose, Window, policy_body, types_of
 from shardlift.errors import RefusedError, UsageError
 from shardlift.model.values import listed
 from shardlift.text.readable import some
@@ -36,6 +36,7 @@ def migrate(
     host_command: HostCommand = None,
     check: DryRun = False,
     watch: Watch = False,
+    _: Verbose = False,
     as_json: AsJson = False,
 ) -> None:
     """Move nodes to another zone, or spread them over several, one by one and with their data.
@@ -71,6 +72,7 @@ def replace(
     host_command: HostCommand = None,
     check: DryRun = False,
     watch: Watch = False,
+    _: Verbose = False,
     as_json: AsJson = False,
 ) -> None:
     """Replace a node by a new one of the same name. For a dead node, add --no-migrate-data."""
@@ -102,6 +104,7 @@ def restart(
     host_command: HostCommand = None,
     check: DryRun = False,
     watch: Watch = False,
+    _: Verbose = False,
     as_json: AsJson = False,
 ) -> None:
     """Restart nodes one by one, by default all. Copies without a replica move to other nodes first.

@@ -8,12 +8,12 @@ from typing import Annotated
 import typer
 
 from shardlift.cli.connection.client import Client, Document
-from shardlift.cli.connection.session import HERE, Session, client_of, next_step, session_of
-from shardlift.cli.display.interruption import what_is_left, working
+from shardlift.cli.connection.session import Session, client_of, next_step, session_of
 from shardlift.cli.display.output import AsJson, print_fields, print_json, print_table, say
-from shardlift.cli.display.progress import eta_words, follow, state, task_view, took
+from shardlift.cli.display.progress import eta_words, state, took
 from shardlift.cli.display.summary import print_summary
-from shardlift.cli.options.common import ClusterRef, Gate, Window, gates_of, windows_of
+from shardlift.cli.display.watch import INTERRUPTED, watch_task
+from shardlift.cli.options.common import ClusterRef, Gate, Verbose, Window, gates_of, windows_of
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.model import StepStatus, TaskStatus, UpgradePathStatus, commands_for
 from shardlift.text.printed import command
@@ -24,7 +24,6 @@ app = typer.Typer(no_args_is_help=True)
 TaskId = Annotated[str, typer.Argument(help="Id of the task.")]
 Watch = Annotated[bool, typer.Option("--watch", help="Show the progress until the task ends.")]
 
-_INTERRUPTED = 130
 _DONE_SHOWN = 10  # nodes
 _REACTIONS = {"on_breach", "wait_timeout_s"}  # what a closed gate does; all other gates are limits
 
@@ -74,7 +73,7 @@ def _say_who_works(session: Session, task: Document) -> None:
 
 
 @app.command("watch")
-def watch(context: typer.Context, task: TaskId, as_json: AsJson = False) -> None:
+def watch(context: typer.Context, task: TaskId, _: Verbose = False, as_json: AsJson = False) -> None:
     """Follow a task to its end. Exit code 0 only if it succeeds."""
     raise typer.Exit(watch_task(session_of(context), task, as_json=as_json))
 
@@ -87,14 +86,18 @@ def pause(context: typer.Context, task: TaskId, as_json: AsJson = False) -> None
 
 
 @app.command("resume")
-def resume(context: typer.Context, task: TaskId, watch: Watch = False, as_json: AsJson = False) -> None:
+def resume(
+    context: typer.Context, task: TaskId, *, watch: Watch = False, _: Verbose = False, as_json: AsJson = False
+) -> None:
     """Resume a paused task."""
     begun = client_of(context).post("tasks", task, "resume")
     raise typer.Exit(begin_or_watch(session_of(context), begun, watch=watch, as_json=as_json))
 
 
 @app.command("approve")
-def approve(context: typer.Context, task: TaskId, watch: Watch = False, as_json: AsJson = False) -> None:
+def approve(
+    context: typer.Context, task: TaskId, *, watch: Watch = False, _: Verbose = False, as_json: AsJson = False
+) -> None:
     """Approve the canary of a task: it takes shards, and the upgrade of the other nodes continues."""
     begun = client_of(context).post("tasks", task, "approve")
     raise typer.Exit(begin_or_watch(session_of(context), begun, watch=watch, as_json=as_json))
@@ -133,20 +136,24 @@ def policy(
 
 
 @app.command("retry")
-def retry(context: typer.Context, task: TaskId, watch: Watch = False, as_json: AsJson = False) -> None:
+def retry(
+    context: typer.Context, task: TaskId, *, watch: Watch = False, _: Verbose = False, as_json: AsJson = False
+) -> None:
     """Retry a failed task, from the sub-step that failed."""
     begun = client_of(context).post("tasks", task, "retry")
     raise typer.Exit(begin_or_watch(session_of(context), begun, watch=watch, as_json=as_json))
 
 
 @app.command("abort")
-def abort(context: typer.Context, task: TaskId, watch: Watch = False, as_json: AsJson = False) -> None:
+def abort(
+    context: typer.Context, task: TaskId, *, watch: Watch = False, _: Verbose = False, as_json: AsJson = False
+) -> None:
     """Abort a task at the next safe point, and restore all settings."""
     session, client = session_of(context), client_of(context)
     ending = client.post("tasks", task, "abort")
     if watch:
-        if watch_task(session, task, as_json=as_json) == _INTERRUPTED:
-            raise typer.Exit(_INTERRUPTED)
+        if watch_task(session, task, as_json=as_json) == INTERRUPTED:
+            raise typer.Exit(INTERRUPTED)
     else:
         print_task(client, ending, as_json=as_json)
         if ending["status"] == TaskStatus.RUNNING:
@@ -160,31 +167,6 @@ def begin_or_watch(session: Session, task: Document, *, watch: bool, as_json: bo
     print_task(session.client(), task, as_json=as_json)
     say(next_step(session, command("shardlift task watch {}", task["task_id"])))
     return 0
-
-
-def watch_task(session: Session, task_id: str, *, as_json: bool) -> int:
-    """Follow the task to its end, and run it if no server does.
-
-    Returns 0 if the task succeeded, 1 if not, and 130 after Ctrl-C.
-    """
-    client, cluster_id = session.client(), None
-    try:
-        task = client.get("tasks", task_id)
-        cluster_id = task["cluster_id"]
-        if task["status"] == TaskStatus.RUNNING and not session.served():
-            say(HERE)
-        with working(session, cluster_id), task_view() as view:
-            task = follow(client, task, view)
-    except KeyboardInterrupt:
-        again, end = command("shardlift task watch {}", task_id), command("shardlift task abort {} --watch", task_id)
-        say(what_is_left(session, cluster_id, again, end))
-        return _INTERRUPTED
-    if as_json:
-        print_json(task)
-    elif task["status"] == TaskStatus.FAILED and not task["aborting"]:
-        again, end = (command("shardlift task {} {}", verb, task_id) for verb in ("retry", "abort"))
-        say(f"remedy: fix the cause, then run `{again}`, or `{end}`")
-    return 0 if task["status"] == TaskStatus.SUCCESS else 1
 
 
 def print_task(client: Client, task: Document, *, as_json: bool) -> None:

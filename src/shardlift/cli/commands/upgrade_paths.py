@@ -8,17 +8,15 @@ from typing import Annotated
 import typer
 
 from shardlift.cli.connection.client import Client, Document
-from shardlift.cli.connection.session import HERE, Session, client_of, next_step, session_of
+from shardlift.cli.connection.session import Session, client_of, next_step, session_of
 from shardlift.cli.display.activities import post_watched
-from shardlift.cli.display.interruption import what_is_left, working
 from shardlift.cli.display.operations import pull_for
 from shardlift.cli.display.output import AsJson, print_fields, print_findings, print_json, print_table, say
-from shardlift.cli.display.progress import follow, task_view
 from shardlift.cli.display.questions import at_terminal
-from shardlift.cli.options.common import ClusterRef
+from shardlift.cli.display.watch import watch_upgrade_path
+from shardlift.cli.options.common import ClusterRef, Verbose
 from shardlift.errors import RefusedError
-from shardlift.model import Finding, TaskStatus, UpgradePathStatus
-from shardlift.model.wait import FOR_PEOPLE
+from shardlift.model import Finding, TaskStatus
 from shardlift.text.printed import command
 from shardlift.text.readable import folded, moment, size, some
 
@@ -32,9 +30,6 @@ Reindex = Annotated[
     bool, typer.Option("--reindex", help="Between hops, rebuild the indices that the next version cannot open.")
 ]
 
-_LOOK_S = 1.0
-_INTERRUPTED = 130
-
 
 @app.command("show")
 def show(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
@@ -43,7 +38,7 @@ def show(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -
 
 
 @app.command("watch")
-def watch(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
+def watch(context: typer.Context, cluster: ClusterRef, _: Verbose = False, as_json: AsJson = False) -> None:
     """Follow the newest upgrade path of a cluster to its end. Exit code 0 only if it succeeds."""
     raise typer.Exit(watch_upgrade_path(session_of(context), cluster, as_json=as_json))
 
@@ -197,50 +192,3 @@ def upgrade_path_words(document: Document) -> str:
     last = hops[-1]["to"] or hops[-1]["image_id"]
     waits = f": waits: {document['waiting_for']}" if document["waiting_for"] else ""
     return f"hop {document['hop']} of {document['hops_total']} to {last}, {document['status']}{waits}"
-
-
-def watch_upgrade_path(session: Session, ref: str, *, as_json: bool) -> int:
-    """Follow the tasks of an upgrade path to its end, and run them if no server does.
-
-    Returns 0 if it succeeded, 130 after Ctrl-C, and else 1, also if the upgrade path waits for a person.
-    """
-    client = session.client()
-    try:
-        path = client.get("clusters", ref, "route")
-        if path["status"] == UpgradePathStatus.RUNNING and not session.served():
-            say(HERE)
-        with working(session, path["cluster_id"], path=True):
-            path = _follow_hops(client, path)
-    except KeyboardInterrupt:
-        follow_it = command("shardlift route watch {}", ref)
-        say(what_is_left(session, ref, follow_it, f"{command('shardlift route abort {}', ref)}; {follow_it}"))
-        return _INTERRUPTED
-    print_upgrade_path(path, as_json=as_json)
-    if path["status"] == UpgradePathStatus.RUNNING:
-        say("the upgrade path waits for you: follow the remedy under `waits for`")
-        say(next_step(session, command("shardlift route watch {}", ref)))
-    return 0 if path["status"] == UpgradePathStatus.SUCCESS else 1
-
-
-def _follow_hops(client: Client, path: Document) -> Document:
-    """Show each hop's task. Return the path once it has ended or waits for a person."""
-    shown, said = -1, ""
-    # The task of an aborted path still runs to its next safe point. Each task is bounded in time.
-    while any(one["status"] == UpgradePathStatus.RUNNING for one in (path, *path["hops"])):
-        hop = path["hops"][path["hop"] - 1] if path["hop"] else None
-        if hop is not None and path["hop"] != shown:
-            shown = path["hop"]
-            say(f"hop {path['hop']} of {path['hops_total']}: task {hop['task_id']}")
-            with task_view() as view:
-                follow(client, client.get("tasks", hop["task_id"]), view)
-        elif path["waits"] is not None and path["waits"]["kind"] not in FOR_PEOPLE:
-            if path["waiting_for"] != said:
-                said = path["waiting_for"]
-                say(said)
-            client.sleep(_LOOK_S)
-        elif path["waiting_for"] is not None and (hop is None or hop["status"] != TaskStatus.RUNNING):
-            break
-        else:
-            client.sleep(_LOOK_S)
-        path = client.get("clusters", path["cluster_id"], "route")
-    return path

@@ -24,7 +24,7 @@ from shardlift.cli.display.forecast import print_forecast
 from shardlift.cli.display.operations import pull_for
 from shardlift.cli.display.output import AsJson, print_fields, print_findings, print_json, say
 from shardlift.cli.display.summary import verdict_of
-from shardlift.cli.options.common import ByHand, ClusterRef, Gate, HostCommand, Window, policy_body
+from shardlift.cli.options.common import ByHand, ClusterRef, Gate, HostCommand, Verbose, Window, policy_body
 from shardlift.cli.options.completion import cluster_names
 from shardlift.cli.options.login import (
     ApiKeyFile,
@@ -165,6 +165,7 @@ def upgrade(
     commands: Commands = False,
     yes: Yes = False,
     watch: Watch = False,
+    _: Verbose = False,
     as_json: AsJson = False,
 ) -> None:
     """Run all checks, then upgrade all nodes of a cluster.

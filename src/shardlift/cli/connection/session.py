@@ -98,6 +98,7 @@ class Session:
 
     def __init__(self, application: Application | None = None) -> None:
         self.url: str | None = None
+        self.verbose = False
         self._application = application
 
     @property

@@ -10,6 +10,7 @@ from typing import Annotated
 
 import typer
 
+from shardlift.cli.connection.session import session_of
 from shardlift.cli.display.output import say
 from shardlift.cli.options.completion import cluster_names
 from shardlift.errors import UsageError
@@ -33,6 +34,15 @@ HostCommand = Annotated[
     str | None,
     typer.Option(help="Program that works on the hosts of an adopted cluster; see `shardlift docs hosts`."),
 ]
+
+
+def _set_verbose(context: typer.Context, given: bool) -> bool:
+    if given and not context.resilient_parsing:  # completion has no session
+        session_of(context).verbose = True
+    return given
+
+
+Verbose = Annotated[bool, typer.Option("--verbose", callback=_set_verbose, help="Show all sub-steps, too.")]
 
 
 def policy_body(
