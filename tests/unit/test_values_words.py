@@ -9,6 +9,7 @@ import pytest
 from shardlift.config.home import home_named
 from shardlift.model import EngineKind, InstanceType, Leftovers, OnBreach, Strategy
 from shardlift.model.values import Choice, listed
+from shardlift.model.values.names import near
 from shardlift.model.values.paths import expanded
 
 
@@ -47,6 +48,22 @@ def test_a_choice_may_have_any_spelling(typed: str, choice: Choice) -> None:
 def test_another_word_is_no_choice(typed: str) -> None:
     with pytest.raises(ValueError, match="is not a valid Strategy"):
         Strategy(typed)
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ("Books", ["books"]),
+        ("log_eu", ["log-eu"]),
+        ("boks", ["books"]),
+        ("log", ["log-eu", "log-us"]),
+        ("esn-2", ["shop-ess-esn-2-1"]),
+        ("prod", []),
+        ("", []),
+    ],
+)
+def test_the_names_that_a_person_may_have_meant(typed: str, meant: list[str]) -> None:
+    assert near(typed, ["books", "log-eu", "log-us", "shop-ess-esn-2-1", "shop-ess-esn-21-1"]) == meant
 
 
 def test_paths_begin_with_the_folder_of_the_user(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,7 +14,6 @@ from shardlift.hosts.protocol import Hosts, Provisioner
 from shardlift.load_balancers.opening import open_load_balancer
 from shardlift.load_balancers.protocol import LoadBalancer
 from shardlift.model import Cluster, Image, NewHost, Simulation, TrafficHook
-from shardlift.model.values.releases import release
 from shardlift.system.clock import Clock
 
 
@@ -53,7 +52,7 @@ class Backend(ABC):
 
     def target(self, cluster: Cluster, ref: str) -> Image:
         """Return the image as `image` does. A version alone, such as `3.4.0`, is one of the cluster's engine."""
-        return self.image(release(ref, cluster.engine))
+        return self.image(self.catalogue.plain(ref, cluster.engine))
 
     def register_cluster(self, cluster: Cluster, simulation: Simulation | None) -> None:
         """Prepare for a new cluster, before its first node exists. Raises UsageError if that is impossible.

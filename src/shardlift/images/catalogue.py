@@ -19,7 +19,8 @@ from shardlift.config.reading import text_of, toml_of
 from shardlift.errors import BusyError, DriverError, NotFoundError, ShardliftError, UsageError
 from shardlift.images.description import as_table, described, from_archive, image_of
 from shardlift.model import Image
-from shardlift.model.values.releases import similar
+from shardlift.model.values import spelled
+from shardlift.model.values.releases import means, release, similar
 
 _LOCK_TIMEOUT_S = 30
 _ADDED, _ADDED_PRIORITY = "added.toml", 1000
@@ -78,19 +79,33 @@ class Catalogue:
             return None
         return seen.st_ino, seen.st_mtime_ns, seen.st_size
 
-    def find(self, ref: str) -> Image:
-        """Return the image by id, display name or `engine:version`. Raises NotFoundError that suggests similar ones.
-
-        A shorter version means its newest release: `elasticsearch:9.2` is 9.2.4.
-        """
+    def plain(self, ref: str, engine: str = "") -> str:
+        """Return what a person has typed as `release` does, unless it is the id or the display name of an image."""
         images, added = self._read()
         ref = added.old_ids.get(ref, ref)
+        if any(ref in (image.id, image.display_name, image.reference) for image in images):
+            return ref
+        named, word = release(ref, engine), spelled(ref)
+        return next((image.id for image in images if spelled(image.id) == word), ref) if named == ref else named
+
+    def find(self, ref: str) -> Image:
+        """Return the image by id, display name or release. Raises NotFoundError that suggests similar ones.
+
+        A shorter version means its newest release: `elasticsearch:9.2` is 9.2.8. A version alone is of the engine that
+        has it. Raises UsageError if both have.
+        """
+        images, added = self._read()
+        ref = self.plain(ref)
         for image in images:
             if ref in (image.id, image.display_name, image.reference):
                 return image
-        line = [image for image in images if image.reference.startswith(f"{ref}.")]
-        if line:
-            return max(line, key=lambda image: image.version)
+        line = sorted((image for image in images[::-1] if means(ref, image.reference)), key=lambda one: one.version)
+        newest = [*{image.engine: image for image in line}.values()]
+        if len(newest) == 1:
+            return newest[0]
+        if newest:
+            both = " or ".join(sorted(image.reference for image in newest))
+            raise UsageError(f"{ref!r} can mean {both}", field="image", value=ref, remedy="write the engine too")
         names = sorted({image.reference for image in images})
         near = similar(ref, names)
         hint = f"did you mean {' or '.join(near)}? " if near else ""

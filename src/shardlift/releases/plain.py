@@ -6,10 +6,11 @@ import re
 from collections.abc import Iterable
 
 from shardlift.model import EngineKind, Image, Version
+from shardlift.model.values.releases import means
 from shardlift.releases.dates import releases
 from shardlift.releases.java import java_range
 
-_REFERENCE = re.compile(r"(elasticsearch|opensearch):(\d+(?:\.\d+){0,2})")
+_REFERENCE = re.compile(r"(elasticsearch|opensearch):(\d+(?:\.\d+){0,2}|latest)")
 
 
 def plain_release(reference: str) -> Image | None:
@@ -28,13 +29,13 @@ def plain_release(reference: str) -> Image | None:
 def host_release(reference: str, images: Iterable[Image]) -> Image | None:
     """Return the release that a reference means, from `images` if they have it. None if it is no reference.
 
-    A shorter version means the newest release that Shardlift has heard of.
+    A shorter version, or `latest`, means the newest release that Shardlift has heard of.
     """
     found = _REFERENCE.fullmatch(reference)
     if found is None:
         return None
     if found[2].count(".") != 2:  # noqa: PLR2004
-        line = [one for one in releases(EngineKind(found[1])) if f"{one}.".startswith(f"{found[2]}.")]
+        line = [one for one in releases(EngineKind(found[1])) if means(reference, f"{found[1]}:{one}")]
         if not line:
             return None
         reference = f"{found[1]}:{max(line)}"

@@ -19,7 +19,6 @@ from shardlift.hosts.ssh.driver import RemoteHosts
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import Cluster, Image, NewHost
-from shardlift.model.values.releases import release
 from shardlift.releases.plain import host_release
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import access_of, seal_access
@@ -87,7 +86,7 @@ class RealBackend(Backend):
 
     def target(self, cluster: Cluster, ref: str) -> Image:
         """Adopted hosts also install releases that no catalogue has."""
-        named = release(ref, cluster.engine)
+        named = self.catalogue.plain(ref, cluster.engine)
         return (not kind_of(cluster.driver).created and host_release(named, self.images())) or self.image(named)
 
 

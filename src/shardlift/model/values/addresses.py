@@ -10,8 +10,13 @@ from shardlift.model.values import WrongValueError, listed, short, tidy
 _PREFIX = re.compile(r"(sha-?(?:1|256))?\s*(fingerprint)?\s*[=:]?\s*", re.IGNORECASE)
 _SHA256, _SHA1 = 64, 40  # hex digits
 _BETWEEN = re.compile(r"[\s;]+")
-# What people copy from a manual. Other paths may belong to a proxy.
-_CALL = re.compile(r"/_(?:cat|cluster|nodes|search|security|snapshot|plugins|all|license|xpack|template|ilm)\b")
+# What people copy from a manual. Other paths may belong to a proxy, also those with an underscore, such as /_es.
+_CALL = re.compile(
+    r"/_(?:alias(?:es)?|all|analyze|bulk|cat|ccr|cluster|component_template|count|data_stream|field_caps|flush|ilm"
+    r"|health_report|index_template|ingest|license|list|mappings?|migration|ml|msearch|nodes|opendistro|plugins"
+    r"|recovery|refresh|reindex|remote|resolve|search|security|segments|settings|shard_stores|slm|snapshot|sql|ssl"
+    r"|stats|tasks|template|transform|upgrade|watcher|xpack)\b"
+)
 _HOST = re.compile(r"[\w.:%-]+")
 
 

@@ -11,7 +11,7 @@ from fastapi import APIRouter, Path, Query
 from pydantic import AliasPath, BaseModel, BeforeValidator, ConfigDict, Field, field_validator
 
 from shardlift.access.rights import Right, serves
-from shardlift.model import Access, SshLogin, Strategy
+from shardlift.model import Access, Image, SshLogin, Strategy
 from shardlift.model.values import addresses
 from shardlift.releases.plain import host_release
 from shardlift.server.bodies import native_parsed
@@ -195,9 +195,14 @@ async def check_existing_cluster(caller: SignedIn) -> ExistingAnswer:
     """Only for the owner of the home, because the server connects to this URL. Changes and stores nothing."""
     body = native_parsed(ExistingBody, caller.body)
     backend = caller.service.backend
+
+    def target(engine: str) -> Image:
+        named = backend.catalogue.plain(body.image, engine)
+        return host_release(named, backend.images()) or backend.image(named)
+
     report = await check_existing(
         body.access(),
-        host_release(body.image, backend.images()) or backend.image(body.image),
+        target,
         strategy=body.strategy,
         batch_size=body.batch_size,
         backup_check=body.backup_check,

@@ -10,7 +10,6 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from shardlift.access.rights import Right, serves
 from shardlift.model import Image
-from shardlift.model.values.releases import release
 from shardlift.server.auth.callers import Caller
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
@@ -71,7 +70,7 @@ async def list_images(caller: SignedIn) -> StoredImagePage:
 @serves(Right.READ)
 async def show_image(caller: SignedIn, image: ImageRef) -> StoredImageDocument:
     """404 if the catalogue does not have it."""
-    return (await _stored(caller, [caller.service.backend.image(release(image))]))[0]
+    return (await _stored(caller, [caller.service.backend.image(image)]))[0]
 
 
 @router.post("", summary="Adds an image to the catalogue", status_code=201, openapi_extra=body_of(AddImageBody))
@@ -93,7 +92,7 @@ async def refresh_images(caller: SignedIn) -> NewReleases:
 @serves(Service.begin_pull)
 async def pull_image(caller: SignedIn, image: ImageRef) -> OperationDocument:
     """Only for administrators. The operation counts the bytes, verifies the digest and unpacks the engine."""
-    return OperationDocument.model_validate(caller.service.begin_pull(release(image)))
+    return OperationDocument.model_validate(caller.service.begin_pull(image))
 
 
 async def _stored(caller: Caller, images: Sequence[Image]) -> list[StoredImageDocument]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import operator
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, date, datetime
@@ -28,6 +29,7 @@ from shardlift.model import (
     WaitKind,
 )
 from shardlift.model.requests import NodeState
+from shardlift.model.values import WrongValueError, short
 from shardlift.model.values.releases import release
 from shardlift.planning.estimates.eta import eta
 from shardlift.releases.dates import released
@@ -53,7 +55,13 @@ class Document(BaseModel):
 
 
 def _read_release(value: object) -> object:
-    return release(value) if isinstance(value, str) else value
+    """Leave what can be the name of an image to the catalogue, which prefers such a name to a release."""
+    if not isinstance(value, str):
+        return value
+    for text in (short(value), release(value)):
+        if re.fullmatch(IMAGE_REF, text):
+            return text
+    raise WrongValueError(f"{short(value)!r} is not a release", "write it as 3.4, opensearch:3.4.0 or latest")
 
 
 # An image as people name it: `OpenSearch 3.4.0`, a display name or an id.

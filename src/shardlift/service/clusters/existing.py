@@ -55,14 +55,23 @@ class ExistingReport:
 
 @needs(Right.CHECK_BY_URL)
 async def check_existing(
-    access: Access, image: Image, *, strategy: Strategy, batch_size: int = 1, backup_check: bool = False
+    access: Access,
+    target: Image | Callable[[str], Image],
+    *,
+    strategy: Strategy,
+    batch_size: int = 1,
+    backup_check: bool = False,
 ) -> ExistingReport:
-    """Read the whole cluster once, ask every rule, and plan its upgrade. Raises UsageError or EngineError."""
+    """Read the whole cluster once, ask every rule, and plan its upgrade. Raises UsageError or EngineError.
+
+    `target` may be a function of the cluster's engine, because a version alone, such as `3.4`, is one of that engine.
+    """
     from shardlift.engine.rest import enter  # noqa: PLC0415  (slow to import, and most commands do not need it)
 
     engine, name = await enter(access)
     async with engine:
         seen = await observe(engine, SystemClock(), readiness=True)
+    image = target if isinstance(target, Image) else target(max(seen.nodes, key=lambda node: node.release).engine)
 
     def image_of(node: NodeSeen) -> str:  # nodes that run the target already need no upgrade
         return image.id if (node.engine, node.version) == (image.engine, image.version) else ""

@@ -1,0 +1,48 @@
+"""Names that others choose: of clusters, nodes, zones, indices and snapshots. They match exactly.
+
+A near one is never taken, because it may be another cluster or node. An error only suggests it.
+"""
+
+from __future__ import annotations
+
+import difflib
+import re
+from collections.abc import Sequence
+
+from shardlift.model.values import spelled
+
+_NEAR_MAX = 3
+_NAME_MAX = 255  # as for an index
+_PART_MIN = 2
+_RATIO_MIN = 0.7
+_COMPARED_MAX = 5000
+
+
+def near(typed: str, names: Sequence[str]) -> list[str]:
+    """Return up to three of the names that a person may have meant, the most likely first.
+
+    These are the names in another spelling; else those that have the text as whole words, or begin with it; else those
+    that a slip of the finger explains.
+    """
+    word = spelled(typed)
+    if not word or len(word) > _NAME_MAX:
+        return []
+    plain = {name: spelled(name) for name in names if name and name != typed}
+    if same := [name for name, one in plain.items() if one == word]:
+        return same[:_NEAR_MAX]
+    if len(word) >= _PART_MIN:
+        words = _words(word)
+        if longer := [name for name, one in plain.items() if one.startswith(word) or words in _words(one)]:
+            return sorted(longer, key=len)[:_NEAR_MAX]
+    by_spelling = {one: name for name, one in list(plain.items())[:_COMPARED_MAX]}
+    return [by_spelling[one] for one in difflib.get_close_matches(word, by_spelling, _NEAR_MAX, _RATIO_MIN)]
+
+
+def did_you_mean(typed: str, names: Sequence[str]) -> str:
+    """Return `did you mean books? ` to begin a remedy with, or an empty text if no name is near."""
+    found = near(typed, names)
+    return f"did you mean {' or '.join(found)}? " if found else ""
+
+
+def _words(name: str) -> str:
+    return f"-{re.sub(r'[ .:/]', '-', name)}-"
