@@ -157,3 +157,16 @@ async def test_an_unknown_key_takes_the_same_queries_as_a_wrong_secret(fast_home
         assert answers[0][0] == 401
         assert len(work[0]) > 1
         assert work[0] == work[1]
+
+
+async def test_a_name_neither_finds_nor_suggests_what_another_project_has(tmp_path: Path) -> None:
+    async with open_town(tmp_path) as town:
+        for kind, ref in (
+            *(("tasks", one) for one in (town.cluster_name, town.task_id[:8], town.cluster_name.upper())),
+            ("clusters", town.cluster_name.upper()),
+        ):
+            foreign, _ = await town.ask(town.me, "GET", f"/api/v1/{kind}/{ref}")
+            unknown, _ = await town.ask(town.me, "GET", f"/api/v1/{kind}/{uuid.uuid4()}")
+            assert plain(foreign) == plain(unknown)
+            own, _ = await town.ask(town.them, "GET", f"/api/v1/{kind}/{ref}")
+            assert own.status_code == 200 or own.json()["remedy"] == f"did you mean {town.cluster_name}?"

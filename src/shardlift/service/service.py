@@ -70,6 +70,7 @@ from shardlift.store.hooks import HookStore
 from shardlift.store.jobs import JobStore
 from shardlift.store.keys import KeyStore
 from shardlift.store.leases import Leases, despite_late_renewals
+from shardlift.store.references import suggestion, task_id_of
 from shardlift.store.sessions import SessionStore
 from shardlift.store.snapshots import SnapshotStore
 from shardlift.store.store import Store, require_idle
@@ -411,6 +412,26 @@ class Service:
     async def task(self, task_id: str, project_id: str | None = None) -> Task:
         """Return the task. Another project's task gets the same NotFoundError, as fast, as a missing one."""
         return await self._with_turn(await self.store.task(task_id, project_id))
+
+    @needs(Right.SEE)
+    async def find_task(self, ref: str, project_id: str | None = None, *, unfinished: bool = False) -> Task:
+        """Return the task with this id, or else the one that `references.task_id_of` finds."""
+        with suppress(NotFoundError):
+            return await self.task(ref, project_id)
+        return await self.task(await task_id_of(self.store.database, ref, project_id, unfinished=unfinished))
+
+    @needs(Right.SEE)
+    async def task_ref(self, task: Task, name: str, project_id: str | None) -> str:
+        """Return `name`, that of the task's cluster, if it means this task in that project. Else return its id."""
+        with suppress(NotFoundError, UsageError):
+            if not name.startswith("-") and await task_id_of(self.store.database, name, project_id) == task.id:
+                return name
+        return task.id
+
+    @needs(Right.SEE)
+    async def suggest_cluster(self, ref: str, project_id: str | None) -> str:
+        """See `references.suggestion`."""
+        return await suggestion(self.store.database, ref, project_id)
 
     @needs(Right.SEE)
     async def newest_tasks(self, cluster_ids: Sequence[str], *, brief: bool = False) -> dict[str, Task]:

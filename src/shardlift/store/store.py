@@ -172,12 +172,12 @@ class Store:
 
     async def cluster(self, ref: str, project_id: str | None = None) -> Cluster:
         """Return the cluster by id, or by name if that is unique. Clusters of other projects count as missing."""
-        where: list[ColumnElement[bool]] = [(cluster.c.id == ref) | (cluster.c.name == ref)]
+        where: list[ColumnElement[bool]] = [(cluster.c.id == ref.lower()) | (cluster.c.name == ref)]
         if project_id is not None:
             where.append(cluster.c.project_id == project_id)
         async with self.database.read() as connection:
             rows = (await connection.execute(select(cluster).where(*where).limit(2))).all()
-            exact = [row for row in rows if row.id == ref]
+            exact = [row for row in rows if row.id == ref.lower()]
             if len(exact or rows) != 1:
                 why = f"there is no cluster {ref!r}" if not rows else f"several clusters have the name {ref!r}"
                 remedy = "`shardlift cluster list` shows all clusters" if not rows else "use the cluster's id"

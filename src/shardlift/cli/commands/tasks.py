@@ -14,6 +14,7 @@ from shardlift.cli.display.progress import eta_words, state, took
 from shardlift.cli.display.summary import print_summary
 from shardlift.cli.display.watch import INTERRUPTED, watch_task
 from shardlift.cli.options.common import ClusterRef, Gate, Verbose, Window, gates_of, windows_of
+from shardlift.cli.options.completion import cluster_names
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.model import StepStatus, TaskStatus, UpgradePathStatus, commands_for
 from shardlift.text.printed import command
@@ -21,7 +22,12 @@ from shardlift.text.readable import image_name, moment, size
 
 app = typer.Typer(no_args_is_help=True)
 
-TaskId = Annotated[str, typer.Argument(help="Id of the task.")]
+TaskId = Annotated[
+    str,
+    typer.Argument(
+        help="A cluster, for its present task; or the id of a task, or the start of it.", autocompletion=cluster_names
+    ),
+]
 Watch = Annotated[bool, typer.Option("--watch", help="Show the progress until the task ends.")]
 
 _DONE_SHOWN = 10  # nodes
@@ -151,6 +157,7 @@ def abort(
     """Abort a task at the next safe point, and restore all settings."""
     session, client = session_of(context), client_of(context)
     ending = client.post("tasks", task, "abort")
+    task = ending["task_id"]
     if watch:
         if watch_task(session, task, as_json=as_json) == INTERRUPTED:
             raise typer.Exit(INTERRUPTED)

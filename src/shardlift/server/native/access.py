@@ -48,13 +48,16 @@ ClusterRef = Annotated[str, Path(description="Id of the cluster, or its name")]
 
 async def located(cluster: ClusterRef, caller: SignedIn) -> Located:
     """Return the caller's cluster. Tenants get the same 404 for a missing cluster and another project's cluster."""
+    near = ""
     try:
         if is_name(cluster):
             return caller.at(await caller.service.cluster(cluster, caller.scope))
-    except NotFoundError:
+    except NotFoundError as error:
+        near = await caller.service.suggest_cluster(cluster, caller.scope)
         if caller.level >= Level.ADMINISTRATOR:
+            error.remedy = near or error.remedy
             raise
-    raise NotFoundError("no such cluster", remedy="GET /api/v1/clusters lists yours")
+    raise NotFoundError("no such cluster", remedy=near or "GET /api/v1/clusters lists yours")
 
 
 async def checkable(cluster: ClusterRef, caller: SignedIn) -> Located:
@@ -64,20 +67,41 @@ async def checkable(cluster: ClusterRef, caller: SignedIn) -> Located:
     return found
 
 
-async def task_of_caller(task_id: Annotated[str, Path(description="Id of the task")], caller: SignedIn) -> Task:
-    """Return the caller's task. Tenants get the same 404 for a missing task and another project's task."""
+TaskRef = Annotated[str, Path(description="Id of the task, the start of it, or its cluster's name")]
+
+
+async def task_of_caller(task_id: TaskRef, caller: SignedIn) -> Task:
+    """Return the caller's task. A cluster stands for its running task, or else for its newest one."""
+    return await _task(task_id, caller, unfinished=False)
+
+
+async def unfinished_task(task_id: TaskRef, caller: SignedIn) -> Task:
+    """Return the caller's task. A cluster also stands for an earlier task that has failed, and can still go on."""
+    return await _task(task_id, caller, unfinished=True)
+
+
+async def _task(ref: str, caller: Caller, *, unfinished: bool) -> Task:
+    """Tenants get the same 404 for a missing task and another project's task."""
+    near = ""
     try:
-        if is_name(task_id):
-            return await caller.service.task(task_id, caller.scope)
+        if is_name(ref):
+            return await caller.service.find_task(ref, caller.scope, unfinished=unfinished)
     except NotFoundError:
         if caller.level >= Level.ADMINISTRATOR:
             raise
-    raise NotFoundError("no such task", remedy="GET /api/v1/clusters/{cluster}/tasks lists a cluster's")
+        near = await caller.service.suggest_cluster(ref, caller.scope)
+    raise NotFoundError("no such task", remedy=near or "GET /api/v1/clusters/{cluster}/tasks lists a cluster's")
+
+
+async def ref_of(caller: Caller, task: Task, cluster_name: str) -> str:
+    """Return the word for the task in the caller's next command, which will name no project."""
+    return await caller.service.task_ref(task, cluster_name, caller.project_id or None)
 
 
 OfCluster = Annotated[Located, Depends(located)]
 ToCheck = Annotated[Located, Depends(checkable)]
 OfTask = Annotated[Task, Depends(task_of_caller)]
+OfUnfinished = Annotated[Task, Depends(unfinished_task)]
 
 
 async def one_project(caller: Caller) -> str:

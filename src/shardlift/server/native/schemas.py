@@ -662,6 +662,12 @@ class TaskDocument(TaskHead):
     )
     steps: list[StepDocument] = Field(description="13 sub-steps of each node, in plan order")
     summary: SummaryDocument | None = Field(default=None, description="How it stands; null unless the call asks for it")
+    cluster_name: str | None = Field(default=None, description="Name of its cluster; null without `summary`")
+    ref: str | None = Field(
+        default=None,
+        description="What names it in a command now: its cluster's name if that means this task, else its id; "
+        "null without `summary`",
+    )
 
     @classmethod
     def since(cls, task: Task, revision: int, now: datetime) -> Self:

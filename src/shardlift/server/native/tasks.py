@@ -18,7 +18,7 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.errors import UNAUTHENTICATED, ApiError
 from shardlift.server.names import UPGRADE_TYPES, Whole
-from shardlift.server.native.access import Limit, OfCluster, OfTask, SignedIn, Start, ToCheck
+from shardlift.server.native.access import Limit, OfCluster, OfTask, OfUnfinished, SignedIn, Start, ToCheck, ref_of
 from shardlift.server.native.policies import given_gates, with_policy
 from shardlift.server.native.schemas import (
     ActionDocument,
@@ -191,13 +191,16 @@ async def show_task(
         made = TaskDocument.since(task, after_revision, caller.clock.now())
     else:
         made = _task(caller, task)
-    made.summary = await summary_of_task(caller.service, task) if summary else None
+    if summary:
+        made.cluster_name = (await caller.service.cluster(task.cluster_id)).name
+        made.summary = await summary_of_task(caller.service, task)
+        made.ref = await ref_of(caller, task, made.cluster_name)
     return made
 
 
 @router.post("/tasks/{task_id}/retry", summary="Retries a failed task")
 @serves(Service.retry)
-async def retry(caller: SignedIn, task: OfTask) -> TaskDocument:
+async def retry(caller: SignedIn, task: OfUnfinished) -> TaskDocument:
     """The task continues at the first sub-step that has not succeeded."""
     return _task(caller, await caller.service.retry(task.id, caller.scope))
 
@@ -225,7 +228,7 @@ async def approve(caller: SignedIn, task: OfTask) -> TaskDocument:
 
 @router.patch("/tasks/{task_id}/policy", summary="Changes a task's policy", openapi_extra=body_of(PolicyChangeBody))
 @serves(Service.set_policy)
-async def change_policy(caller: SignedIn, task: OfTask) -> TaskDocument:
+async def change_policy(caller: SignedIn, task: OfUnfinished) -> TaskDocument:
     """A RUNNING task follows it from the next node on, a FAILED task after its retry."""
     body = native_parsed(PolicyChangeBody, caller.body)
     gates = None if body.gates is None else given_gates(body.gates)
@@ -235,7 +238,7 @@ async def change_policy(caller: SignedIn, task: OfTask) -> TaskDocument:
 
 @router.post("/tasks/{task_id}/abort", summary="Ends a task")
 @serves(Service.abort)
-async def abort(caller: SignedIn, task: OfTask) -> TaskDocument:
+async def abort(caller: SignedIn, task: OfUnfinished) -> TaskDocument:
     """The task ends at the next safe point. Shardlift restores all settings that it has changed."""
     return _task(caller, await caller.service.abort(task.id, caller.scope))
 

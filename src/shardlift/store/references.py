@@ -1,0 +1,90 @@
+"""Finds the task that a person means: by its id, by the start of its id, or by its cluster."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from difflib import get_close_matches
+from typing import Any
+
+from sqlalchemy import ColumnElement, Row, select
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from shardlift.errors import NotFoundError, UsageError
+from shardlift.model import TaskKind, TaskStatus
+from shardlift.store.database import Database
+from shardlift.store.tables import cluster, task
+from shardlift.text.printed import command, named
+
+_START = re.compile(r"[0-9a-f-]{4,36}")  # as in git, fewer characters would often be a slip of the hand
+_SHOWN_MAX, _LOOKED_AT_MAX = 5, 100
+
+
+async def task_id_of(database: Database, ref: str, project_id: str | None, *, unfinished: bool = False) -> str:
+    """Return the id of the task. Raises NotFoundError, or UsageError if `ref` has several meanings.
+
+    A cluster stands for its running task, or else for its newest one. `unfinished`: the caller wants to retry, abort or
+    change it, so a failed task counts before a later one that has ended, and has not made it obsolete.
+    Clusters and tasks of other projects do not exist here.
+    """
+    start = ref.lower().replace("_", "-")
+    async with database.read() as connection:
+        is_named = (cluster.c.name == ref) | (cluster.c.id == start)
+        query = select(cluster.c.id, cluster.c.name).where(is_named, *_within(cluster.c.project_id, project_id))
+        clusters = (await connection.execute(query.order_by(cluster.c.id).limit(_SHOWN_MAX))).all()
+        meanings = [(one.name, await _task_of(connection, one.id, unfinished=unfinished)) for one in clusters]
+        if len(meanings) > 1:
+            ids = ", ".join(one.id for one in clusters)
+            raise UsageError(
+                f"several projects have a cluster {ref!r}",
+                field="task",
+                value=ref,
+                remedy=f"give the id of the task, or that of the cluster: {ids}",
+            )
+        if _START.fullmatch(start):
+            begun = select(cluster.c.name, task.c.id).join_from(task, cluster).where(task.c.id.startswith(start))
+            begun = begun.where(*_within(task.c.project_id, project_id)).order_by(task.c.sequence.desc())
+            meanings += [(row.name, row.id) for row in await connection.execute(begun.limit(_SHOWN_MAX))]
+    found = {task_id: name for name, task_id in meanings if task_id is not None}
+    if len(found) > 1:
+        both = " or ".join(f"{task_id} of {named(name)}" for task_id, name in found.items())
+        raise UsageError(f"{ref!r} can mean the task {both}", field="task", value=ref, remedy="give more of the id")
+    if found:
+        return next(iter(found))
+    if clusters:
+        name = clusters[0].name
+        remedy = f"`{command('shardlift status {}', name)}` shows how it stands"
+        raise NotFoundError(f"cluster {named(name)} has no task yet", field="task", value=ref, remedy=remedy)
+    remedy = await suggestion(database, ref, project_id) or "`shardlift task list CLUSTER` shows the tasks of a cluster"
+    raise NotFoundError(f"there is no task or cluster {ref!r}", field="task", value=ref, remedy=remedy)
+
+
+async def suggestion(database: Database, ref: str, project_id: str | None) -> str:
+    """Return a question that names the project's clusters with a similar name. Empty if there is none."""
+    query = select(cluster.c.name).distinct().where(*_within(cluster.c.project_id, project_id))
+    async with database.read() as connection:
+        names = {name.casefold(): name for name in await connection.scalars(query)}
+    near = [ref.casefold()] if ref.casefold() in names else get_close_matches(ref.casefold(), names, n=2, cutoff=0.7)
+    others = [named(names[one]) for one in near if names[one] != ref]
+    return f"did you mean {' or '.join(others)}?" if others else ""
+
+
+def _within(column: ColumnElement[str], project_id: str | None) -> list[ColumnElement[bool]]:
+    return [] if project_id is None else [column == project_id]
+
+
+async def _task_of(connection: AsyncConnection, cluster_id: str, *, unfinished: bool) -> str | None:
+    query = select(task.c.id, task.c.kind, task.c.status, task.c.aborting).where(task.c.cluster_id == cluster_id)
+    running_first = query.order_by((task.c.status == str(TaskStatus.RUNNING)).desc(), task.c.sequence.desc())
+    rows = (await connection.execute(running_first.limit(_LOOKED_AT_MAX if unfinished else 1))).all()
+    return (_unfinished(rows) or rows[0].id) if rows else None
+
+
+def _unfinished(rows: Sequence[Row[Any]]) -> str | None:
+    """An aborted task counts too: a repeated abort must not reach the task before it."""
+    later: set[str] = set()
+    for row in rows:
+        if row.status != TaskStatus.SUCCESS and not later & {row.kind, str(TaskKind.UPGRADING)}:
+            return str(row.id) if row is rows[0] or not row.aborting else None
+        later.add(row.kind)
+    return None

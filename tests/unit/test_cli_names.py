@@ -1,0 +1,64 @@
+"""A cluster's name or the start of an id stands for a task, and never for one that the person does not mean."""
+
+from __future__ import annotations
+
+from shardlift.cli.display.naming import by_name
+
+TO = ("--to", "opensearch:3.4.0")
+SIM = ("--image", "opensearch:2.19.4", "--driver", "sim", "--data", "1MiB", "--speed", "5000")
+
+
+def test_a_task_is_named_by_its_cluster_or_by_the_start_of_its_id(books) -> None:
+    code, _, err = books("task", "show", "books")
+    assert (code, "cluster books has no task yet" in err) == (4, True)
+    begun = books("upgrade", "books", *TO, "--json")[1]
+    first = begun["task_id"]
+    for ref in ("books", first[:4], first[:13].upper().replace("-", "_"), first.upper(), begun["cluster_id"].upper()):
+        assert books("task", "show", ref, "--json")[1]["task_id"] == first
+    assert books("task", "show", first[:3])[0] == 4
+    assert books("task", "pause", "books", "--json")[1]["paused"] is True
+    shown = books("task", "show", first, "--json")[1]
+    assert [by_name(one["command"], shown) for one in shown["summary"]["actions"]] == ["shardlift task resume books"]
+    assert first in shown["summary"]["actions"][0]["command"], "JSON keeps the id"
+
+    assert books("task", "abort", "books", "--watch")[0] == 0
+    second = books("upgrade", "books", *TO, "--json")[1]["task_id"]
+    assert [books("task", "show", one, "--json")[1]["ref"] for one in (first, second)] == [first, "books"]
+
+
+def test_a_retry_finds_the_failed_task_before_a_later_restart(books) -> None:
+    failed = books(
+        "upgrade", "books", *TO, "--gate", "heap_percent=1.5%", "--gate", "on_breach=fail", "--watch", "--json"
+    )[1]
+    restart = books("restart", "books", "--watch", "--json")[1]
+    assert (failed["status"], restart["status"]) == ("FAILED", "SUCCESS")
+    assert books("task", "show", "books", "--json")[1]["task_id"] == restart["task_id"]
+    assert books("task", "retry", "books", "--json")[1]["task_id"] == failed["task_id"]
+    assert books("task", "show", "books", "--json")[1]["task_id"] == failed["task_id"], "it runs now"
+
+
+def test_a_word_with_two_meanings_is_refused_with_both(books) -> None:
+    ours = books("upgrade", "books", *TO, "--json")[1]
+    while not ours["task_id"][0].isalpha():  # the name of a cluster begins with a letter
+        books("task", "abort", "books", "--watch")
+        ours = books("upgrade", "books", *TO, "--json")[1]
+    name = ours["task_id"][:8]
+    assert books("cluster", "create", name, *SIM)[0] == 0
+    other = books("restart", name, "--json")[1]["task_id"]
+    code, _, err = books("task", "abort", name)
+    assert (code, ours["task_id"] in err, other in err) == (2, True, True)
+    assert books("task", "show", other, "--json")[1]["ref"] == other
+
+    assert books("project", "create", "two")[0] == 0
+    twin = books("cluster", "create", "books", *SIM, "--project", "two", "--json")[1]["cluster_id"]
+    code, _, err = books("task", "abort", "books")
+    assert (code, twin in err, ours["cluster_id"] in err) == (2, True, True)
+    shown = books("task", "show", ours["task_id"], "--json")[1]
+    assert (shown["ref"], shown["aborting"]) == (ours["task_id"], False)
+
+
+def test_a_near_name_is_only_suggested(books) -> None:
+    for words in (("cluster", "show", "Books"), ("task", "pause", "boks"), ("upgrade", "book", *TO)):
+        code, _, err = books(*words)
+        assert (code, "remedy: did you mean books?" in err) == (4, True)
+    assert "did you mean" not in books("cluster", "show", "mail")[2]
