@@ -47,6 +47,7 @@ class Job:
     `request`: whole; each hop takes it with its own one of `images`. `task_ids`: of the hops that have begun.
     `rebuilds`: the indices that it has begun to rebuild, or is about to. `reindex`: it may rebuild indices between two
     hops. `snapshot`: it takes one before the first hop. `after`: the job of its group that must succeed first.
+    `group_id`: the same for all jobs that were stored together; None for one that began with its first task.
     `aborting`: it was aborted or has an `error`, and only runs until all indices accept writes again.
     `waits.until`: when the runner tries again. `progress`: `stage`, `done_documents` and `total_documents`.
     `act`: who asked, for the audit record of a failure.
@@ -66,6 +67,7 @@ class Job:
     reindex: bool = False
     snapshot: bool = False
     after: str | None = None
+    group_id: str | None = None
     aborting: bool = False
     waits: Wait | None = None
     progress: Mapping[str, object] = field(default_factory=dict)
@@ -96,6 +98,7 @@ class Job:
             waits=waits,
             reindex=self.reindex,
             snapshot=self.snapshot,
+            group_id=self.group_id,
         )
 
     def _shown_wait(self) -> Wait | None:

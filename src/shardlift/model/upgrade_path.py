@@ -67,6 +67,7 @@ class UpgradePath:
     waits: Wait | None = None
     reindex: bool = False
     snapshot: bool = False
+    group_id: str | None = None
 
     @property
     def look_at(self) -> datetime | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
@@ -59,6 +60,7 @@ from shardlift.service.home.images import ImageFiles
 from shardlift.service.operations import Operation, Operations, Progress
 from shardlift.service.rights import permit_check, permit_policy, permit_values
 from shardlift.service.tasks.control import TaskControl
+from shardlift.service.tasks.groups import Groups
 from shardlift.service.tasks.node_work import NodeWork
 from shardlift.service.tasks.reindexing import IndexRebuilder
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
@@ -134,8 +136,15 @@ class Service:
         self.rebuilder = IndexRebuilder(self.store, backend, clock)
         self.snapshots = Snapshots(SnapshotStore(database), self.store, backend, clock, self.leases.held)
         self.upgrade_paths = UpgradePaths(
-            self.store, backend, clock, admission=self.admission, control=self._control, snapshots=self.snapshots
+            self.store,
+            backend,
+            clock,
+            admission=self.admission,
+            control=self._control,
+            snapshots=self.snapshots,
+            audit=self.audit,
         )
+        self.groups = Groups(self.store, backend, self.upgrade_paths, self.check)
         self.spare_hosts = SpareHosts(self.store, backend, kept.encryption, self.leases.held)
         self._node_work = NodeWork(
             self.store, backend, settings, clock, self.adoption, self.spare_hosts, self.admission
@@ -327,12 +336,17 @@ class Service:
     # checks and tasks
 
     @needs(Right.CHECK)
-    async def check(self, request: UpgradeRequest, project_id: str | None = None) -> CheckReport:
+    async def check(
+        self, request: UpgradeRequest, project_id: str | None = None, *, snapshot: bool = False
+    ) -> CheckReport:
         """Apply every rule to a fresh observation, and plan the upgrade. Changes nothing.
 
-        A rehearsal brings the image to the hosts, and removes it again.
+        A rehearsal brings the image to the hosts, and removes it again. `snapshot`: Shardlift would take one first.
         """
         cluster = await self.cluster(request.cluster_id, project_id)
+        if snapshot:
+            report = await self.check(replace(request, backup_check=False))
+            return await self.upgrade_paths.after_snapshot(cluster, report)
         permit_check(self.backend, cluster)
         permit_policy(request.policy)
         cluster = await self.adoption.refreshed(cluster, keep=False)

@@ -64,6 +64,10 @@ class JobStore:
         """Return the cluster's latest jobs, newest first."""
         return await self._selected(job.c.cluster_id == cluster_id, job.c.kind == kind, limit=limit)
 
+    async def of_group(self, group_id: str) -> tuple[Job, ...]:
+        """Return the jobs of a group in their order."""
+        return (await self._selected(job.c.group_id == group_id))[::-1]
+
     async def due(self, cluster_id: str, kinds: frozenset[JobKind], now: datetime) -> tuple[Job, ...]:
         """Return the cluster's jobs that can advance now (`DUE_JOBS`), oldest first."""
         query = _JOBS.where(job.c.id.in_(DUE_JOBS.with_only_columns(job.c.id).where(job.c.cluster_id == cluster_id)))

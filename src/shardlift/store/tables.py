@@ -308,6 +308,7 @@ job = Table(
     Column("reindex", Boolean, nullable=False),
     Column("snapshot", Boolean, nullable=False),
     Column("after", String(36)),
+    Column("group_id", String(36), index=True),
     Column("aborting", Boolean, nullable=False),
     Column("waiting_for", Text),
     Column("look_at", UtcTime),
@@ -392,6 +393,21 @@ setting_change = Table(
     Column("ours", Text, nullable=False),
     Column("restored", Boolean, nullable=False),
     Column("note", Text, nullable=False),
+)
+
+# A `model.interruption.Interruption`. A retry or a resume overwrites these facts in `task` and `step`.
+interruption = Table(
+    "interruption",
+    metadata,
+    Column("id", Integer, primary_key=True, autoincrement=True),
+    Column("task_id", ForeignKey("task.id", ondelete="CASCADE"), nullable=False, index=True),
+    Column("kind", String(16), nullable=False),
+    Column("reason", Text, nullable=False),
+    Column("at", UtcTime, nullable=False),
+    Column("until", UtcTime),
+    Column("node", String(128)),
+    Column("order", Integer),
+    Column("begun_at", UtcTime),
 )
 
 # A `model.time_series.TimeSeries` as JSON.

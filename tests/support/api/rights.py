@@ -29,7 +29,7 @@ _ROUTES = {
         GET C/index_snapshots; GET C/index_snapshot/policy; GET C/vpcepservice/connections
         GET A/clusters; GET A/clusters/{cluster}; GET A/clusters/{cluster}/activities; GET A/clusters/{cluster}/targets
         GET A/clusters/{cluster}/tasks; GET A/clusters/{cluster}/route; GET A/clusters/{cluster}/spare-hosts
-        GET A/clusters/{cluster}/snapshots; GET A/clusters/{cluster}/events
+        GET A/clusters/{cluster}/snapshots; GET A/clusters/{cluster}/events; GET A/groups/{group_id}
         GET A/tasks/{task_id}; GET A/tasks/{task_id}/plan; GET A/tasks/{task_id}/events
         GET A/tasks/{task_id}/nodes; GET A/tasks/{task_id}/nodes/{node}
         GET A/images; GET A/images/{image}; GET A/keys; GET A/agencies; GET A/audit; GET A/faults; GET /metrics""",
@@ -40,7 +40,7 @@ _ROUTES = {
         GET /activity; GET /releases; GET /jobs/{operation_id}; GET /live/jobs/{operation_id}
         GET /clusters/{name}/snapshots; GET /live/clusters/{name}/snapshots; GET /clusters/{name}/rebuild
         GET /clusters/{name}/more; GET /clusters/{name}/nodes/{kind}; GET /tasks/{task_id}/more
-        GET /tasks/{task_id}/rules; GET /groups/{operation_id}""",
+        GET /tasks/{task_id}/rules; GET /groups/{operation_id}; GET /live/groups/{operation_id}""",
     "run tasks": """
         POST C/inst-type/{inst_type}/image/upgrade; PUT C/upgrade/{action_id}/retry
         POST C/inst-type/{inst_type}/azmigrate; PUT C/instance/{instance_id}/replace
@@ -48,7 +48,7 @@ _ROUTES = {
         POST /v2.0/{project_id}/clusters/{cluster_id}/restart
         POST /v2.0/{project_id}/clusters/{cluster_id}/rolling_restart
         POST /v2.0/{project_id}/clusters/{cluster_id}/rolling-restart
-        POST A/clusters/{cluster}/upgrade; POST A/clusters/{cluster}/runbook
+        POST A/clusters/{cluster}/upgrade; POST A/clusters/{cluster}/runbook; POST A/groups; POST A/groups/checks
         POST A/clusters/{cluster}/route; POST A/clusters/{cluster}/route/resume; POST A/clusters/{cluster}/route/abort
         POST A/clusters/{cluster}/migrate; POST A/clusters/{cluster}/migrate/checks
         POST A/clusters/{cluster}/replace; POST A/clusters/{cluster}/replace/checks

@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from shardlift.cli.commands.groups import watch_in_turn
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import Session, client_of, next_step, session_of
 from shardlift.cli.display.activities import post_watched
@@ -39,8 +40,11 @@ def show(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -
 
 @app.command("watch")
 def watch(context: typer.Context, cluster: ClusterRef, _: Verbose = False, as_json: AsJson = False) -> None:
-    """Follow the newest upgrade path of a cluster to its end. Exit code 0 only if it succeeds."""
-    raise typer.Exit(watch_upgrade_path(session_of(context), cluster, as_json=as_json))
+    """Follow the newest upgrade path of a cluster to its end. Exit code 0 only if it succeeds.
+
+    In a group, this first follows the clusters before it.
+    """
+    raise typer.Exit(watch_in_turn(session_of(context), cluster, as_json=as_json))
 
 
 @app.command("resume")

@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from shardlift.cli.commands.existing import of_known, print_verdict, snapshots, write_report
+from shardlift.cli.commands.groups import Others, SnapshotFirst, upgrade_group
 from shardlift.cli.commands.tasks import Watch, begin_or_watch
 from shardlift.cli.commands.upgrade_paths import (
     Reindex,
@@ -84,6 +85,7 @@ def check(
     canary: Canary = None,
     rehearse: Rehearse = None,
     via: Via = None,
+    snapshot: SnapshotFirst = False,
     user: User = None,
     password_file: PasswordFile = None,
     api_key_file: ApiKeyFile = None,
@@ -111,6 +113,13 @@ def check(
                 value=cluster,
                 remedy="run `shardlift cluster adopt NAME URL --ssh USER@`, then check NAME",
             )
+        if snapshot:
+            raise UsageError(
+                "Shardlift takes snapshots only of clusters that it knows",
+                field="--snapshot",
+                value=cluster,
+                remedy="run `shardlift cluster adopt NAME URL`, then check NAME",
+            )
         access = access_of(
             cluster, user=user, password_file=password_file, api_key_file=api_key_file, token_file=token_file,
             client_cert=client_cert, ca=ca, fingerprint=fingerprint, insecure=insecure,
@@ -118,6 +127,7 @@ def check(
         asked = access | body | {"strategy": strategy or Strategy.AUTO}
         raise typer.Exit(_check_url(client, asked, report, as_json=as_json))
     body |= {"via": via or [], "load_check": load_check, "rehearse": rehearse, "policy": {"canary": canary}}
+    body |= {"snapshot": snapshot}
     found = post_watched(client, cluster, "checks", body=body)
     path = upgrade_path_or_none(client, cluster, body)
     if as_json:
@@ -148,6 +158,7 @@ def _check_url(client: Client, body: Document, file: Path | None, *, as_json: bo
 def upgrade(
     context: typer.Context,
     cluster: ClusterRef,
+    others: Others = None,
     *,
     to: To,
     strategy: How = None,
@@ -162,6 +173,7 @@ def upgrade(
     by_hand: ByHand = False,
     host_command: HostCommand = None,
     reindex: Reindex = False,
+    snapshot: SnapshotFirst = False,
     commands: Commands = False,
     yes: Yes = False,
     watch: Watch = False,
@@ -176,6 +188,9 @@ def upgrade(
     policy = policy_body(canary=canary, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
     body: Document = {"image": to, "strategy": strategy, "batch_size": batch_size, "backup_check": backup_check}
     body |= {"via": via or [], "load_check": load_check, "rehearse": rehearse, "policy": policy, "reindex": reindex}
+    if others or snapshot:
+        refs, body = [cluster, *(others or ())], body | {"snapshot": snapshot}
+        raise typer.Exit(upgrade_group(session, refs, body, commands=commands, yes=yes, watch=watch, as_json=as_json))
     if commands:
         print_runbook(client.post("clusters", cluster, "runbook", body=body), as_json=as_json)
         return

@@ -168,6 +168,7 @@ class UpgradeBody(BaseModel):
     )
     backup_check: Truth = Field(default=False, description="Refuse unless every index is in a successful snapshot")
     load_check: Truth = Field(default=False, description="Refuse while the nodes are under load")
+    snapshot: Truth = Field(default=False, description="Take a snapshot first; only `route` and `groups` begin this")
     batch_size: int = Field(
         default=1, ge=1, le=1000, strict=True, description="Nodes that Shardlift upgrades at the same time"
     )
@@ -805,6 +806,8 @@ class UpgradePathDocument(Document):
     hops_total: Count = Field(validation_alias=AliasPath("hops"), description="How many there are")
     strategy: str | None = Field(description="The strategy for its nodes; null for that of the cluster")
     reindex: bool = Field(description="Whether Shardlift rebuilds indices that are too old, between two hops")
+    snapshot: bool = Field(description="Whether Shardlift takes a snapshot before the first hop")
+    group_id: str | None = Field(description="Id of its group; null if it began at once, and alone")
     waits: WaitDocument | None = Field(description="Why it waits; null while it continues")
     waiting_for: str | None = Field(description="`waits` as a text, with the commands for its actions")
     look_at: Moment | None = Field(description="ISO 8601, UTC; when Shardlift tries the next hop again")

@@ -10,6 +10,7 @@ from fastapi import APIRouter, Query, Request
 from pydantic import Field
 
 from shardlift.access.rights import Right, serves
+from shardlift.errors import UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, ClusterStatus, Task, TaskKind
 from shardlift.model.requests import PolicyChange, UpgradeRequest
@@ -121,8 +122,9 @@ async def list_targets(
 @serves(Service.check)
 async def check(found: ToCheck) -> CheckAnswer:
     """Changes nothing. If a finding blocks, `plan` is null; each finding names its reason and remedy."""
-    report = await found.service.check(upgrade_request(found))
-    verdict = await summaries.of_upgrade_check(found.service, found.cluster, [report])
+    body = native_parsed(UpgradeBody, found.body)
+    report = await found.service.check(upgrade_request_of(found, body), snapshot=body.snapshot)
+    verdict = await summaries.of_upgrade_check(found.service, found.cluster, [report], snapshot=body.snapshot)
     return with_verdict(CheckAnswer.model_validate(report), verdict)
 
 
@@ -244,7 +246,11 @@ async def abort(caller: SignedIn, task: OfUnfinished) -> TaskDocument:
 
 
 def upgrade_request(found: Located) -> UpgradeRequest:
-    return upgrade_request_of(found, native_parsed(UpgradeBody, found.body))
+    body = native_parsed(UpgradeBody, found.body)
+    if body.snapshot:
+        remedy = "send the same body to `route` instead, which takes the snapshot and then begins the task"
+        raise UsageError("this call takes no snapshot", field="snapshot", value=True, remedy=remedy)
+    return upgrade_request_of(found, body)
 
 
 def upgrade_request_of(found: Located, body: UpgradeBody) -> UpgradeRequest:

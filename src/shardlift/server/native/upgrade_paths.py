@@ -18,6 +18,7 @@ from shardlift.server.native.access import OfCluster, ToCheck
 from shardlift.server.native.schemas import UpgradeBody, UpgradePathDocument, UpgradePathReportDocument
 from shardlift.server.native.summaries import with_verdict
 from shardlift.server.native.tasks import upgrade_request_of
+from shardlift.service.service import Service
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
 from shardlift.summary import summaries
 
@@ -42,47 +43,54 @@ class UpgradePathBody(UpgradeBody):
 @serves(Right.READ)
 async def show_route(found: OfCluster) -> UpgradePathDocument:
     """The newest one, even if it has ended; 404 without one."""
-    return await _answer(found, await found.service.upgrade_paths.newest(found.cluster))
+    return await path_document(found.service, await found.service.upgrade_paths.newest(found.cluster))
 
 
 @router.post("/checks", summary="Finds and checks an upgrade path", openapi_extra=body_of(UpgradePathBody))
 @serves(UpgradePaths.plan)
 async def check_route(found: ToCheck) -> UpgradePathReportDocument:
     """Changes nothing. One hop if one is enough."""
-    request, via, _ = _request(found)
-    report = await found.service.upgrade_paths.plan(found.cluster, request, via)
-    verdict = await summaries.of_upgrade_check(found.service, found.cluster, [hop.check for hop in report.hops])
+    request, body = _request(found)
+    report = await found.service.upgrade_paths.plan(found.cluster, request, body.via, snapshot=body.snapshot)
+    checks = [hop.check for hop in report.hops]
+    verdict = await summaries.of_upgrade_check(found.service, found.cluster, checks, snapshot=body.snapshot)
     return with_verdict(UpgradePathReportDocument.model_validate(report), verdict)
 
 
 @router.post("", summary="Begins an upgrade path", status_code=202, openapi_extra=body_of(UpgradePathBody))
 @serves(UpgradePaths.begin)
 async def begin_route(found: OfCluster) -> UpgradePathDocument:
-    """Answers after all checks, while the task of the first hop is RUNNING. The other hops follow by themselves."""
-    request, via, reindex = _request(found)
-    return await _answer(found, await found.service.upgrade_paths.begin(found.cluster, request, via, reindex=reindex))
+    """Answers after all checks, while the task of the first hop is RUNNING. The other hops follow by themselves.
+
+    With `snapshot`, that task begins only once the snapshot is complete.
+    """
+    (request, body), paths = _request(found), found.service.upgrade_paths
+    if body.snapshot:
+        await found.service.groups.begin([request], body.via, snapshot=True, reindex=body.reindex)
+        return await path_document(found.service, await paths.newest(found.cluster))
+    return await path_document(found.service, await paths.begin(found.cluster, request, body.via, reindex=body.reindex))
 
 
 @router.post("/resume", summary="Tries the next hop now")
 @serves(UpgradePaths.resume)
 async def resume_route(found: OfCluster) -> UpgradePathDocument:
     """Otherwise Shardlift tries again every half minute."""
-    return await _answer(found, await found.service.upgrade_paths.resume(found.cluster))
+    return await path_document(found.service, await found.service.upgrade_paths.resume(found.cluster))
 
 
 @router.post("/abort", summary="Ends an upgrade path")
 @serves(UpgradePaths.abort)
 async def abort_route(found: OfCluster) -> UpgradePathDocument:
     """Begins no further hop, and aborts the present task."""
-    return await _answer(found, await found.service.upgrade_paths.abort(found.cluster))
+    return await path_document(found.service, await found.service.upgrade_paths.abort(found.cluster))
 
 
-def _request(found: Located) -> tuple[UpgradeRequest, list[str], bool]:
+def _request(found: Located) -> tuple[UpgradeRequest, UpgradePathBody]:
     body = native_parsed(UpgradePathBody, found.body)
-    return upgrade_request_of(found, body), body.via, body.reindex
+    return upgrade_request_of(found, body), body
 
 
-async def _answer(found: Located, upgrade_path: UpgradePath) -> UpgradePathDocument:
-    images = {image.id: image for image in found.service.backend.images()}
-    task = None if upgrade_path.task_id is None else await found.service.task(upgrade_path.task_id)
+async def path_document(service: Service, upgrade_path: UpgradePath) -> UpgradePathDocument:
+    images = {image.id: image for image in service.backend.images()}
+    task = None if upgrade_path.task_id is None else await service.task(upgrade_path.task_id)
     return UpgradePathDocument.of(upgrade_path, images, task)

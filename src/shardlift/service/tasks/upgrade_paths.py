@@ -6,9 +6,9 @@ import uuid
 from collections.abc import Sequence
 from dataclasses import replace
 
-from shardlift.access.audit import note
+from shardlift.access.audit import ACCEPTED, Audit, current_act, note
 from shardlift.access.rights import Right, guarded, needs, require
-from shardlift.errors import NotFoundError, RefusedError
+from shardlift.errors import NotFoundError, RefusedError, UsageError
 from shardlift.execution.backend import Backend
 from shardlift.model import (
     Cluster,
@@ -53,6 +53,7 @@ class UpgradePaths:
         admission: Admission,
         control: TaskControl,
         snapshots: Snapshots,
+        audit: Audit,
     ) -> None:
         self._store = store
         self._jobs = JobStore(store.database)
@@ -61,6 +62,7 @@ class UpgradePaths:
         self._admission = admission
         self._control = control
         self._snapshots = snapshots
+        self._audit = audit
 
     # finding one
 
@@ -85,8 +87,17 @@ class UpgradePaths:
         return found
 
     @needs(Right.CHECK)
-    async def plan(self, cluster: Cluster, request: UpgradeRequest, via: Sequence[str] = ()) -> UpgradePathReport:
-        """Check each hop of the upgrade path. Changes nothing. Raises as `way` does, and BusyError during a task."""
+    async def plan(
+        self, cluster: Cluster, request: UpgradeRequest, via: Sequence[str] = (), *, snapshot: bool = False
+    ) -> UpgradePathReport:
+        """Check each hop of the upgrade path. Changes nothing. Raises as `way` does, and BusyError during a task.
+
+        `snapshot`: Shardlift would take one first.
+        """
+        if snapshot:
+            report = await self.plan(cluster, replace(request, backup_check=False), via)
+            first = replace(report.hops[0], check=await self.after_snapshot(cluster, report.hops[0].check))
+            return replace(report, hops=(first, *report.hops[1:]))
         permit_check(self._backend, cluster)
         permit_policy(request.policy)
         images = self.way(cluster, request, via)
@@ -129,7 +140,7 @@ class UpgradePaths:
         `reindex`: between two hops, rebuild the indices that the next version cannot open.
         """
         note("route.begin", project_id=cluster.project_id, cluster_id=cluster.id)
-        _permit(request, reindex=reindex)
+        permit_job(request, reindex=reindex)
         require_hands(cluster, self._backend.hosts(cluster), request.policy, request.strategy or cluster.strategy)
         await self.require_none(cluster)
         report = await self.plan(cluster, request, via)
@@ -152,30 +163,50 @@ class UpgradePaths:
         return await self.newest(cluster)
 
     @needs(Right.RUN_TASKS)
-    async def queue(self, requests: Sequence[UpgradeRequest], *, snapshot: bool = False, reindex: bool = False) -> None:
+    async def queue(
+        self,
+        requests: Sequence[UpgradeRequest],
+        via: Sequence[str] = (),
+        *,
+        snapshot: bool = False,
+        reindex: bool = False,
+        group_id: str | None = None,
+    ) -> str:
         """Store a path for each request, or for none. Each begins when the one before it has succeeded.
 
         Shardlift checks a cluster when its turn comes. `snapshot`: it first takes one, and waits until it is complete.
+        Returns the id of their group, by default that of the first path. Each cluster gets an audit record.
         """
         paths: list[Job] = []
         before: Cluster | None = None
-        for request in requests:
-            cluster = await self._store.cluster(request.cluster_id)
+        clusters = [await self._store.cluster(one.cluster_id) for one in requests]
+        require_group(clusters)
+        for cluster, request in zip(clusters, requests, strict=True):
             note("route.begin", project_id=cluster.project_id, cluster_id=cluster.id)
-            _permit(request, reindex=reindex)
+            permit_job(request, reindex=reindex)
             require_hands(cluster, self._backend.hosts(cluster), request.policy, request.strategy or cluster.strategy)
             require_free(cluster)
             await self.require_none(cluster)
-            if snapshot and (findings := await self.snapshot_findings(cluster)):
+            if snapshot and (findings := await self._snapshot_findings(cluster)):
                 raise RefusedError(f"cluster {cluster.name} cannot take its snapshot", findings)
-            new = self._new(cluster, request, self.way(cluster, request))
-            new = replace(new, snapshot=snapshot, reindex=reindex)
+            new = self._new(cluster, request, self.way(cluster, request, via))
+            group_id = group_id or new.id
+            new = replace(new, snapshot=snapshot, reindex=reindex, group_id=group_id)
             paths.append(new if before is None else replace(new, after=paths[-1].id, waits=queued_after(before)))
             before = cluster
         await self._jobs.add(*paths)
+        if (act := current_act()) is not None:
+            for one in clusters[:-1]:  # the record of the request itself names the last one
+                await self._audit.record(replace(act, cluster_id=one.id), ACCEPTED)
+        return group_id or paths[0].id
 
     @needs(Right.CHECK)
-    async def snapshot_findings(self, cluster: Cluster) -> tuple[Finding, ...]:
+    async def after_snapshot(self, cluster: Cluster, check: CheckReport) -> CheckReport:
+        """Return the check of an upgrade that takes a snapshot first: blocked, if it could not."""
+        found = await self._snapshot_findings(cluster)
+        return replace(check, findings=(*check.findings, *found), plan=None) if found else check
+
+    async def _snapshot_findings(self, cluster: Cluster) -> tuple[Finding, ...]:
         """Return what would keep a path from taking its snapshot. Its turn may come at night, when nobody looks."""
         error = await self._snapshots.obstacle(cluster)
         if error is None:
@@ -255,7 +286,22 @@ class UpgradePaths:
         return upgrade_path
 
 
-def _permit(request: UpgradeRequest, *, reindex: bool) -> None:
+def require_group(clusters: Sequence[Cluster]) -> None:
+    """Raise UsageError unless these are different clusters of one project. Each shows the name of the one before it."""
+    seen: set[str] = set()
+    for one in clusters:
+        if one.id in seen:
+            raise UsageError(f"cluster {one.name} is named twice", field="clusters", remedy="name each cluster once")
+        if one.project_id != clusters[0].project_id:
+            raise UsageError(
+                f"the clusters {clusters[0].name} and {one.name} are in different projects",
+                field="clusters",
+                remedy="upgrade the clusters of each project as a group of their own",
+            )
+        seen.add(one.id)
+
+
+def permit_job(request: UpgradeRequest, *, reindex: bool) -> None:
     """Raise NotPermittedError unless the caller may ask for all that the job will do. The runner does not ask again."""
     permit_policy(request.policy)
     if reindex:

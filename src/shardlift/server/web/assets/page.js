@@ -149,6 +149,8 @@ async function copy(button) {
 document.addEventListener("click", (event) => {
   const button = event.target.closest("[data-copy]");
   if (button) copy(button);
+  const ticks = event.target.closest("[data-ticks]");
+  for (const box of ticks?.form.querySelectorAll("[name^='cluster:']") ?? []) box.checked = ticks.dataset.ticks === "all";
   for (const menu of document.querySelectorAll(".menu[open]")) if (!menu.contains(event.target)) menu.open = false;
 });
 

@@ -1,49 +1,42 @@
-"""Many clusters at once: one check for all of them, and their upgrades one after the other."""
+"""Many clusters at once: one check for all of them, their upgrades one after the other, and how far these are.
+
+A group has the id of its check, so one address shows both.
+"""
 
 from __future__ import annotations
 
-import asyncio
-from dataclasses import dataclass, field, replace
+from collections.abc import Sequence
+from dataclasses import dataclass
 
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
 
-from shardlift.access.audit import ACCEPTED, current_act
 from shardlift.access.rights import Right, serves
 from shardlift.errors import NotFoundError, ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, Image
 from shardlift.server.web.forms import Form
-from shardlift.server.web.render import page, shown
+from shardlift.server.web.live import live_page, live_route
+from shardlift.server.web.render import Shown, page, shown
 from shardlift.server.web.routes.jobs import Job, follow, job_of
-from shardlift.server.web.routes.upgrades import FIELDS, checked, form_of, request_of
+from shardlift.server.web.routes.upgrades import FIELDS, form_of, request_of
 from shardlift.server.web.views.history import LIMITS
 from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.operations import Operations, Progress
+from shardlift.service.tasks.groups import Checked
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
-from shardlift.summary.of_check import Found, sorted_out
+from shardlift.summary import of_group
 
 router = APIRouter()
 
-_TICK = "cluster:"
-_AT_ONCE = 4
+_TICK, _PLACE = "cluster:", "place:"
+_DIGITS_MAX = 6
 
 
-@dataclass(frozen=True, slots=True)
-class Checked:
-    """One cluster of a group. `problem`: why Shardlift could not check it."""
-
-    cluster: Cluster
-    blocks: tuple[Found, ...] = ()
-    to_mind: tuple[Found, ...] = ()
-    to_know: int = 0
-    problem: str = ""
-
-
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class GroupCheck:
     image: Image
-    clusters: list[Checked] = field(default_factory=list)
+    clusters: Sequence[Checked] = ()
 
 
 async def _ticked(visit: Visitor) -> list[Cluster]:
@@ -54,24 +47,34 @@ async def _ticked(visit: Visitor) -> list[Cluster]:
     return sorted(clusters, key=lambda one: one.name)
 
 
+def _in_order(clusters: Sequence[Cluster], form: Form) -> list[Cluster]:
+    """Return the clusters by the numbers that the form gives them. Raises UsageError unless these say one order."""
+    if not any(name.startswith(_PLACE) for name in form.values):
+        return list(clusters)
+    places: dict[int, Cluster] = {}
+    for one in clusters:
+        typed = form[f"{_PLACE}{one.id}"].removesuffix(".")
+        if not typed.isdecimal() or len(typed) > _DIGITS_MAX:
+            raise UsageError(f"{typed!r} is no place in the order, for {one.name}", remedy="give a number such as 1")
+        if (other := places.setdefault(int(typed), one)) is not one:
+            raise UsageError(
+                f"both {other.name} and {one.name} have the place {typed}",
+                remedy="give each its own number; the lowest goes first",
+            )
+    return [places[place] for place in sorted(places)]
+
+
 @router.post("/groups/checks")
 @serves(Operations.begin)
 async def check_group(visit: Visit) -> Response:
-    service, clusters, turns = visit.service, await _ticked(visit), asyncio.Semaphore(_AT_ONCE)
+    service, clusters = visit.service, await _ticked(visit)
     result = GroupCheck(service.backend.target(clusters[0], visit.form.get("image", "")))
-
-    async def check(cluster: Cluster, progress: Progress) -> None:
-        async with turns:
-            try:
-                hops = await checked(service, cluster, request_of(service, cluster, form_of(cluster, visit.form)))
-                blocks, to_mind, to_know = sorted_out(cluster, (one for hop in hops for one in hop.check.findings))
-                result.clusters.append(Checked(cluster, tuple(blocks), tuple(to_mind), len(to_know)))
-            except ShardliftError as error:
-                result.clusters.append(Checked(cluster, problem=error.message))
-        progress.stage(f"{len(result.clusters)} of {len(clusters)} are checked")
+    requests = [request_of(service, one, form_of(one, visit.form)) for one in clusters]
 
     async def work(progress: Progress) -> None:
-        await asyncio.gather(*(check(one, progress) for one in clusters))
+        result.clusters = await service.groups.check(
+            requests, tell=lambda number: progress.stage(f"{number} of {len(clusters)} are checked")
+        )
 
     operation = service.operations.begin("group.check", f"{len(clusters)} clusters", work)
     job = Job("Shardlift checks these clusters", "/?group=version", lambda one: f"/groups/{one.id}", result=result)
@@ -80,44 +83,63 @@ async def check_group(visit: Visit) -> Response:
 
 def _result(visit: Visitor, operation_id: str) -> GroupCheck:
     result = job_of(visit, operation_id).result
-    if not isinstance(result, GroupCheck):
-        raise NotFoundError("this is no check of a group", remedy="check the group again")
+    if not isinstance(result, GroupCheck) or not result.clusters:
+        raise NotFoundError("this is no finished check of a group", remedy="check the group again")
     return result
 
 
 def _page(visit: Visitor, operation_id: str, form: Form | None) -> HTMLResponse:
     result = _result(visit, operation_id)
-    rows = sorted(result.clusters, key=lambda one: (not (one.blocks or one.problem), one.cluster.name))
-    ready = [one.cluster for one in rows if not (one.blocks or one.problem)]
+    ready = [one.cluster for one in result.clusters if one.ready]
     usual = {f"{_TICK}{one.id}": "yes" for one in ready}
+    usual |= {f"{_PLACE}{one.id}": str(place) for place, one in enumerate(ready, 1)}
     usual |= {"canary": "yes"} if any(kind_of(one.driver).canary for one in ready) else {}
     form = form or Form(usual)
     part = shown(
-        "group.html", rows=rows, ready=len(ready), image=result.image, form=form, job=operation_id, limits=LIMITS
+        "group.html",
+        summary=of_group.verdict(result.clusters),
+        rows=[(of_group.checked_line(one), one.ready) for one in sorted(result.clusters, key=lambda one: one.ready)],
+        ready=len(ready),
+        image=result.image,
+        form=form,
+        job=operation_id,
+        limits=LIMITS,
     )
     return page(visit, part, status=form.status)
 
 
-@router.get("/groups/{operation_id}")
+async def _has_begun(visit: Visitor, group_id: str) -> bool:
+    try:
+        return bool(await visit.service.groups.members(group_id, visit.person.project_id))
+    except NotFoundError:
+        return False
+
+
+@live_route(router, "/groups/{operation_id}")
 @serves(Right.OPEN_PAGE)
-async def show_group(visit: Visit, operation_id: str) -> HTMLResponse:
-    return _page(visit, operation_id, None)
+async def show_group(visit: Visit, operation_id: str) -> Response:
+    async def render() -> Shown:
+        members = await visit.service.groups.members(operation_id, visit.person.project_id)
+        summary, lines = await of_group.progress(visit.service, members, may_act=visit.acts)
+        return shown("group_progress.html", summary=summary, rows=list(zip(members, lines, strict=True)))
+
+    return await live_page(visit, render) if await _has_begun(visit, operation_id) else _page(visit, operation_id, None)
 
 
 @router.post("/groups/{operation_id}")
 @serves(UpgradePaths.queue)
 async def begin_group(visit: Visit, operation_id: str) -> Response:
-    """Let the ticked clusters begin one after the other, by their names."""
+    """Let the ticked clusters begin one after the other."""
+    if await _has_begun(visit, operation_id):
+        raise UsageError("this group has begun already", remedy="go back and reload the page, to see how far it is")
     result, form = _result(visit, operation_id), Form(visit.form)
     given = {**visit.form, "image": result.image.id, "chosen": "yes"}
     try:
-        clusters = await _ticked(visit)
-        requests = [request_of(visit.service, one, form_of(one, given)) for one in clusters]
-        await visit.service.upgrade_paths.queue(requests, snapshot=form["snapshot"] == "yes")
+        requests = [
+            request_of(visit.service, one, form_of(one, given)) for one in _in_order(await _ticked(visit), form)
+        ]
+        await visit.service.upgrade_paths.queue(requests, snapshot=form["snapshot"] == "yes", group_id=operation_id)
     except ShardliftError as error:
         form.refuse(visit, error, *FIELDS)
         return _page(visit, operation_id, form)
-    if (act := current_act()) is not None:
-        for one in clusters[:-1]:  # the record of the request itself names the last one
-            await visit.service.audit.record(replace(act, project_id=one.project_id, cluster_id=one.id), ACCEPTED)
-    return done(visit, "/")
+    return done(visit, f"/groups/{operation_id}")

@@ -11,10 +11,10 @@ from fastapi import APIRouter
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from shardlift.access.rights import Right, serves
-from shardlift.errors import RefusedError, ShardliftError, UsageError
+from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.protocol import Driver, Provisioner
-from shardlift.model import Cluster, PlannedHop, Strategy, Task
+from shardlift.model import Cluster, Strategy, Task
 from shardlift.model.requests import UpgradeRequest
 from shardlift.planning.estimates.first_estimate import batches_s
 from shardlift.server.http_server import URL_MAX_BYTES
@@ -62,20 +62,12 @@ def request_of(service: Service, cluster: Cluster, form: Form) -> UpgradeRequest
         cluster.id,
         form["image"],
         strategy,
-        backup_check=form["backup_check"] == "yes" and form["snapshot"] != "yes",
+        backup_check=form["backup_check"] == "yes",
         load_check=form["load_check"] == "yes",
         batch_size=int(batch),
         policy=replace(form.policy(), by_hand=not isinstance(service.backend.hosts(cluster), Driver)),
         rehearse=False if form["unrehearsed"] == "yes" else None,
     )
-
-
-async def checked(service: Service, cluster: Cluster, request: UpgradeRequest) -> tuple[HopReport, ...]:
-    """Check each hop of the upgrade. Most have one."""
-    if standings.hops_to(service, cluster, request.image) > 1:
-        return (await service.upgrade_paths.plan(cluster, request)).hops
-    hop = PlannedHop(cluster.engine, cluster.version, service.backend.target(cluster, request.image))
-    return (HopReport(hop, await service.check(request), 0),)
 
 
 async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, Any]:
@@ -91,10 +83,8 @@ async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, A
     if form["image"] and not form.errors and (standing.is_idle or standing.phase is Phase.FAILED):
         permit_check(service.backend, cluster)  # before any error of the form
         try:
-            hops = await checked(service, cluster, request_of(service, cluster, form))
-            if form["snapshot"] == "yes":
-                found = (*hops[0].check.findings, *await service.upgrade_paths.snapshot_findings(cluster))
-                hops = (replace(hops[0], check=replace(hops[0].check, findings=found)), *hops[1:])
+            request = request_of(service, cluster, form)
+            hops = await service.groups.check_cluster(cluster, request, snapshot=form["snapshot"] == "yes")
         except ShardliftError as error:
             form.refuse(visit, error, *FIELDS)
     strategies = {
@@ -182,8 +172,7 @@ async def begin_upgrade(visit: Visit, name: str) -> Response:
             )
         reindex = form["reindex"] == "yes"
         if form["snapshot"] == "yes":
-            await _require_ready(service, cluster, request)
-            await service.upgrade_paths.queue([request], snapshot=True, reindex=reindex)
+            await service.groups.begin([request], snapshot=True, reindex=reindex)
             return done(visit, f"/clusters/{cluster.id}")
 
         async def start() -> Task:
@@ -198,9 +187,3 @@ async def begin_upgrade(visit: Visit, name: str) -> Response:
         form.refuse(visit, error, *FIELDS)
     values = await _values(visit, await standings.of_cluster(service, await visit.cluster(name)), form)
     return page(visit, shown("check.html", **values, report=False), status=form.status)
-
-
-async def _require_ready(service: Service, cluster: Cluster, request: UpgradeRequest) -> None:
-    blocking = tuple(one for hop in await checked(service, cluster, request) for one in hop.blocking)
-    if blocking:
-        raise RefusedError(f"cluster {cluster.name} cannot begin now", blocking)

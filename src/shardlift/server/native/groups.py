@@ -1,0 +1,135 @@
+"""Groups in the native API: clusters that upgrade one after the other, each perhaps after a snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Annotated
+
+from fastapi import APIRouter, Path
+from pydantic import BaseModel, Field
+
+from shardlift.access.rights import Right, may, serves
+from shardlift.errors import NotFoundError
+from shardlift.model.requests import UpgradeRequest
+from shardlift.server.auth.callers import Caller
+from shardlift.server.bodies import native_parsed
+from shardlift.server.docs import body_of
+from shardlift.server.names import is_name
+from shardlift.server.native.access import SignedIn, located
+from shardlift.server.native.schemas import (
+    Document,
+    HopReportDocument,
+    StateName,
+    SummaryDocument,
+    Text,
+    UpgradePathDocument,
+)
+from shardlift.server.native.tasks import upgrade_request_of
+from shardlift.server.native.upgrade_paths import UpgradePathBody, path_document
+from shardlift.service.tasks.groups import Groups
+from shardlift.summary import of_group
+from shardlift.summary.of_group import Line
+
+router = APIRouter(prefix="/api/v1/groups", tags=["native"])
+
+_CLUSTERS_MAX = 1000
+
+
+class GroupBody(UpgradePathBody):
+    """The same upgrade for several clusters of one project. `upgrade_type` has no effect."""
+
+    clusters: list[Annotated[str, Field(min_length=1, max_length=128)]] = Field(
+        min_length=1, max_length=_CLUSTERS_MAX, description="Names or ids, in the order of their upgrades"
+    )
+
+
+class _OfCluster(Document):
+    cluster_id: str = Field(description="Cluster id")
+    name: str = Field(description="Its name")
+    state: StateName
+    text: Text = Field(description="Its line for people")
+
+
+class CheckedClusterDocument(_OfCluster):
+    """One cluster of a possible group."""
+
+    ok: bool = Field(description="Whether it could begin now")
+    hops: list[HopReportDocument] = Field(description="In order; empty if Shardlift could not check the cluster")
+
+
+class GroupCheckDocument(BaseModel):
+    """A possible group. Nothing was changed."""
+
+    ok: bool = Field(description="Whether it could begin now")
+    summary: SummaryDocument = Field(description="The verdict")
+    clusters: list[CheckedClusterDocument] = Field(description="In order")
+
+
+class MemberDocument(_OfCluster):
+    """One cluster of a group."""
+
+    route: UpgradePathDocument = Field(description="Its upgrade path")
+
+
+class GroupDocument(BaseModel):
+    """A group that has begun."""
+
+    group_id: str = Field(description="Id of the group")
+    status: str = Field(description="RUNNING while one upgrade path is; SUCCESS if all are; else ABORTED")
+    summary: SummaryDocument = Field(description="How it stands")
+    clusters: list[MemberDocument] = Field(description="In order")
+
+
+@router.post("/checks", summary="Checks the upgrade of several clusters", openapi_extra=body_of(GroupBody))
+@serves(Groups.check)
+async def check_group(caller: SignedIn) -> GroupCheckDocument:
+    """Changes nothing."""
+    body, requests = await _requests(caller)
+    found = await caller.service.groups.check(requests, body.via, snapshot=body.snapshot)
+    clusters = [
+        _fields(of_group.checked_line(one, snapshot=body.snapshot)) | {"ok": one.ready, "hops": one.hops}
+        for one in found
+    ]
+    verdict = of_group.verdict(found, snapshot=body.snapshot)
+    return GroupCheckDocument.model_validate(
+        {"ok": all(one.ready for one in found), "summary": verdict, "clusters": clusters}
+    )
+
+
+@router.post("", summary="Upgrades several clusters in a row", status_code=202, openapi_extra=body_of(GroupBody))
+@serves(Groups.begin)
+async def begin_group(caller: SignedIn) -> GroupDocument:
+    """Checks all clusters, and begins none if one is blocked. Each begins once the one before it has succeeded."""
+    body, requests = await _requests(caller)
+    begun = await caller.service.groups.begin(requests, body.via, snapshot=body.snapshot, reindex=body.reindex)
+    return await _answer(caller, begun)
+
+
+@router.get("/{group_id}", summary="A group, and how far each of its clusters is")
+@serves(Right.READ)
+async def show_group(group_id: Annotated[str, Path(description="Id of the group")], caller: SignedIn) -> GroupDocument:
+    """To change it, use the upgrade paths and tasks of its clusters."""
+    if not is_name(group_id):
+        raise NotFoundError("there is no such group")
+    return await _answer(caller, group_id)
+
+
+async def _requests(caller: Caller) -> tuple[GroupBody, Sequence[UpgradeRequest]]:
+    body = native_parsed(GroupBody, caller.body)
+    return body, [upgrade_request_of(await located(ref, caller), body) for ref in body.clusters]
+
+
+def _fields(line: Line) -> dict[str, object]:
+    return {"cluster_id": line.cluster.id, "name": line.cluster.name, "state": line.state, "text": line.text}
+
+
+async def _answer(caller: Caller, group_id: str) -> GroupDocument:
+    members = await caller.service.groups.members(group_id, caller.scope)
+    summary, lines = await of_group.progress(caller.service, members, may_act=may(Right.RUN_TASKS))
+    clusters = [
+        _fields(line) | {"route": await path_document(caller.service, one.path)}
+        for one, line in zip(members, lines, strict=True)
+    ]
+    return GroupDocument.model_validate(
+        {"group_id": group_id, "status": of_group.status_of(members), "summary": summary, "clusters": clusters}
+    )

@@ -1,0 +1,140 @@
+"""How a group of clusters stands: after its check, and once it has begun."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from shardlift.model import Cluster, Image, TaskStatus, UpgradePathStatus
+from shardlift.planning.snapshots import LastSnapshots
+from shardlift.service.service import Service
+from shardlift.service.tasks.groups import Checked, Member
+from shardlift.summary import standings
+from shardlift.summary.brief import brief
+from shardlift.summary.data import State, Summary
+from shardlift.summary.of_check import Found, sorted_out
+from shardlift.summary.standing import Standing
+from shardlift.summary.wording import count, joined, message, release, sentence, text
+from shardlift.text.readable import some
+
+_FRESH_S = 5.0
+
+
+@dataclass(frozen=True, slots=True)
+class Line:
+    """One cluster of a group. `strong`: the beginning of its words, if it needs a person."""
+
+    cluster: Cluster
+    state: State
+    words: str
+    strong: str = ""
+
+    @property
+    def text(self) -> str:
+        return joined((self.strong, self.words))
+
+
+def checked_line(one: Checked, *, snapshot: bool = False) -> Line:
+    """Return what the check has found. `snapshot`: Shardlift takes one first."""
+    cluster = one.cluster
+    if one.error is not None:
+        return Line(cluster, State.NEEDS_OPERATOR, message(sentence(one.error.message)), "Not checked:")
+    blocks, to_mind, to_know = sorted_out(cluster, (found for hop in one.hops for found in hop.check.findings))
+    if blocks:
+        return Line(cluster, State.NEEDS_OPERATOR, _first(cluster, blocks), "Fix first:")
+    besides = joined((_hops(one), "" if snapshot else _way_back(one.hops[0].check.snapshots)))
+    if to_mind:
+        return Line(cluster, State.NEEDS_OPERATOR, joined((_first(cluster, to_mind), besides)), "Mind:")
+    said = f"Nothing to fix; {count(len(to_know), 'thing')} to know." if to_know else "Nothing to fix."
+    return Line(cluster, State.OK, joined((said, besides)))
+
+
+def _first(cluster: Cluster, found: Sequence[Found]) -> str:
+    subject = "" if found[0]["subject"] == cluster.name else f"{found[0]['subject']}: "
+    more = f"; and {count(len(found) - 1, 'more thing')}" if len(found) > 1 else ""
+    return message(f"{subject}{found[0]['reason']}{more}.")
+
+
+def _hops(one: Checked) -> str:
+    if len(one.hops) == 1:
+        return ""
+    old = len({name for hop in one.hops for name in hop.hop.rebuild})
+    rebuilt = f"; {count(old, 'index', 'indices')} must be rebuilt on the way" if old else ""
+    return f"It takes {len(one.hops)} hops, through {', '.join(hop.hop.source for hop in one.hops[1:])}{rebuilt}."
+
+
+def _way_back(saved: LastSnapshots | None) -> str:
+    if saved is None or saved.missing is None:
+        return "Nobody knows whether it has a snapshot."
+    if not saved.missing:
+        return ""
+    if len(saved.missing) == saved.indices:
+        return "No index is in a snapshot."
+    return f"No snapshot has {len(saved.missing)} of its {saved.indices} indices."
+
+
+def verdict(found: Sequence[Checked], *, snapshot: bool = False) -> Summary:
+    """Return the verdict on all clusters of a group."""
+    ready = [one for one in found if one.ready]
+    goal = _goal([one.hops[-1].hop.image for one in found if one.hops])
+    unsaved = 0 if snapshot else sum(bool(_way_back(one.hops[0].check.snapshots)) for one in ready)
+    risk = f"{count(unsaved, 'cluster has', 'clusters have')} no complete snapshot, and so no way back." * (unsaved > 0)
+    return Summary(
+        State.OK if len(ready) == len(found) else State.NEEDS_OPERATOR,
+        f"{len(ready)} of {count(len(found), 'cluster')} can go to {goal} now",
+        joined(("Nothing has started.", risk)),
+    )
+
+
+def _goal(images: Sequence[Image | None]) -> str:
+    names = {release(one.engine, one.version) for one in images if one is not None}
+    return names.pop() if len(names) == 1 else "the new release"
+
+
+def status_of(members: Sequence[Member]) -> UpgradePathStatus:
+    """Return RUNNING while one path is, and SUCCESS if all are."""
+    found = {one.path.status for one in members}
+    running = UpgradePathStatus.RUNNING
+    return running if running in found else found.pop() if len(found) == 1 else UpgradePathStatus.ABORTED
+
+
+async def progress(service: Service, members: Sequence[Member], *, may_act: bool) -> tuple[Summary, list[Line]]:
+    """Return how a group stands that has begun, and a line for each cluster."""
+    going = [one.cluster for one in members if one.path.status is UpgradePathStatus.RUNNING]
+    now = {one.cluster.id: one for one in await standings.of_clusters(service, going, _FRESH_S)}
+    goals = [standings.image_of(service, one.cluster, one.path.hops[-1].image_id) for one in members]
+    lines = [
+        _line(one, now.get(one.cluster.id), _goal([goal]), may_act=may_act)
+        for one, goal in zip(members, goals, strict=True)
+    ]
+    return _summary(lines, _goal(goals), "you" if may_act else "an operator"), lines
+
+
+def _line(one: Member, standing: Standing | None, goal: str, *, may_act: bool) -> Line:
+    """`standing`: None once its path has ended. The runner ends a path a moment after its last task."""
+    cluster, path = one.cluster, one.path
+    task = standing.task if standing is not None and standing.task and standing.task.id == path.task_id else None
+    arrived = task is not None and task.status is TaskStatus.SUCCESS and path.begun == len(path.hops)
+    if path.status is UpgradePathStatus.SUCCESS or arrived:
+        return Line(cluster, State.OK, f"Upgraded to {goal}")
+    if standing is None or standing.is_idle:
+        return Line(cluster, State.UNKNOWN, "Its upgrade was ended" if path.begun else "Left as it was")
+    strong, words = brief(standing, may_act=may_act)
+    return Line(cluster, standing.state, words, strong)
+
+
+def _summary(lines: Sequence[Line], goal: str, you: str) -> Summary:
+    done = sum(one.state is State.OK for one in lines)
+    left = [one for one in lines if one.state not in {State.OK, State.UNKNOWN}]
+    so_far = f"{done} of {count(len(lines), 'cluster')} {'is' if done == 1 else 'are'} upgraded to {goal}"
+    if done == len(lines):
+        names = [one.cluster.name for one in lines]
+        return Summary(State.OK, text("{} {} upgraded to {}", some(names), "is" if done == 1 else "are", goal))
+    if not left:
+        return Summary(State.UNKNOWN, f"The group was ended: {so_far}")
+    first, others = left[0], count(len(left) - 1, "cluster waits", "clusters wait")
+    detail = joined((f"{so_far}." * (len(lines) > 1), f"{others} until it has succeeded." * (len(left) > 1)))
+    if first.state in {State.TROUBLE, State.NEEDS_OPERATOR}:
+        return Summary(first.state, text("{} needs {} on its way to {}", first.cluster.name, you, goal), detail)
+    verb = "goes" if first.state is State.RUNNING else "is about to go"
+    return Summary(first.state, text("{} {} to {}", first.cluster.name, verb, goal), detail)

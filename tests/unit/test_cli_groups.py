@@ -1,0 +1,77 @@
+"""`upgrade` with several clusters or with --snapshot, without a server."""
+
+from __future__ import annotations
+
+import pytest
+
+TO = ("--to", "opensearch:3.4.0")
+
+
+@pytest.fixture
+def two(shardlift):
+    """The command line on a home with the simulated clusters `prod` and `staging`."""
+    for name in ("prod", "staging"):
+        create(shardlift, name, "opensearch:2.19.4")
+    return shardlift
+
+
+def create(shardlift, name: str, image: str) -> None:
+    shape = ("--image", image, "--driver", "sim", "--data", "1MiB", "--speed", "5000")
+    assert shardlift("cluster", "create", name, *shape)[0] == 0
+
+
+def tasks(shardlift, name: str) -> list[dict]:
+    return shardlift("task", "list", name, "--json")[1]["tasks"]
+
+
+def test_clusters_go_in_the_typed_order_each_after_its_snapshot(two) -> None:
+    code, group, _ = two("upgrade", "staging", "prod", *TO, "--snapshot", "--watch", "--json")
+    assert (code, group["status"]) == (0, "SUCCESS")
+    assert group["summary"]["sentence"] == "staging, prod are upgraded to OpenSearch 3.4.0"
+    assert [(one["name"], one["route"]["snapshot"]) for one in group["clusters"]] == [("staging", True), ("prod", True)]
+    assert tasks(two, "staging")[0]["ended_at"] <= tasks(two, "prod")[0]["created_at"]
+    for one in group["clusters"]:
+        (snapshot,) = two("snapshot", "list", one["name"], "--json")[1]["snapshots"]
+        assert snapshot["name"] == f"before-{one['route']['route_id'][:8]}"
+    records = [one for one in two("audit", "list", "--json")[1]["records"] if one["action"] == "route.begin"]
+    assert [one["cluster_id"] for one in reversed(records)] == [one["cluster_id"] for one in group["clusters"]]
+
+
+def test_a_failure_holds_the_rest_and_watching_the_last_cluster_continues_all(two) -> None:
+    assert two("fault", "add", "staging", "no-start", "--node", "1", "--times", "1")[0] == 0
+    code, out, err = two("upgrade", "staging", "prod", *TO)
+    assert (code, "`shardlift route watch prod`" in err) == (0, True)
+    assert out.splitlines()[0] == "◷ staging is about to go to OpenSearch 3.4.0."
+    assert out.splitlines()[-1].split() == ["◷", "prod", "Begins", "after", "staging"]
+
+    code, path, err = two("route", "watch", "prod", "--json")
+    assert (code, path["hop"], tasks(two, "prod")) == (1, 0, [])
+    assert "`shardlift route watch prod`" in err
+    assert two("task", "retry", tasks(two, "staging")[0]["task_id"])[0] == 0
+    code, path, _ = two("route", "watch", "prod", "--json")
+    assert (code, path["status"], tasks(two, "staging")[0]["status"]) == (0, "SUCCESS", "SUCCESS")
+
+
+def test_nothing_begins_unless_all_clusters_can(two) -> None:
+    assert two("fault", "add", "prod", "disk-full", "--node", "1")[0] == 0
+    create(two, "legacy", "opensearch:1.3.20")
+    code, error, _ = two("upgrade", "staging", "prod", *TO, "--json")
+    assert (code, error["message"]) == (3, "no cluster has begun, because prod cannot begin now")
+    assert all(one["subject"].endswith("prod") for one in error["findings"])
+    code, out, err = two("upgrade", "staging", "legacy", *TO)
+    assert (code, "add --yes" in err) == (3, True)
+    assert "It takes 2 hops, through opensearch:2.19.6; 5 indices must be rebuilt on the way." in out
+    assert "2 clusters have no complete snapshot" in out
+    for words, expected in ((["staging"], 2), (["nowhere"], 4), (["prod", "--commands"], 2)):
+        assert two("upgrade", "staging", *words, *TO)[0] == expected
+    assert two("route", "show", "staging")[0] == 4
+
+
+def test_a_snapshot_first_is_enough_for_the_backup_check(two) -> None:
+    assert two("check", "prod", *TO, "--backup-check")[0] == 3
+    assert two("check", "prod", *TO, "--backup-check", "--snapshot")[0] == 0
+    code, path, _ = two("upgrade", "prod", *TO, "--backup-check", "--snapshot", "--json")
+    assert (code, path["snapshot"], path["hop"]) == (0, True, 0)
+    assert two("upgrade", "staging", "prod", *TO)[0] == 5
+    code, path, _ = two("route", "watch", "prod", "--json")
+    assert (code, path["status"]) == (0, "SUCCESS")
