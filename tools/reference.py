@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from shardlift import errors, testing
+from shardlift.cli.help.pages import usage
 from shardlift.cli.main import COMMANDS, load
 from shardlift.config.settings import Settings
 from shardlift.planning.rules.lists import BATCH_RULES, NODE_RULES, PLAN_RULES
@@ -50,17 +51,8 @@ def leaves() -> dict[str, Any]:
 
 
 def commands() -> Iterator[str]:
-    def usage(words: str, command: Any) -> str:
-        parts = ["shardlift", words]
-        for parameter in command.params:
-            name = parameter.opts[0]
-            if not name.startswith("-"):
-                parts.append(name.upper() if parameter.required else f"[{name.upper()}]")
-            elif parameter.required:
-                parts.append(f"{name} ...")
-        return f"`{' '.join(parts)}`"
-
-    return table(("command", "purpose"), ((usage(words, one), summary(one.help)) for words, one in leaves().items()))
+    rows = ((f"`{usage(words, one)}`", summary(one.help)) for words, one in leaves().items())
+    return table(("command", "purpose"), rows)
 
 
 def settings() -> Iterator[str]:

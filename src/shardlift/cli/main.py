@@ -24,6 +24,7 @@ from typer.main import get_group
 
 from shardlift.cli.connection.session import Session
 from shardlift.cli.display.output import print_error, print_unexpected, say
+from shardlift.cli.help.pages import print_help, print_root_help
 from shardlift.errors import ShardliftError, UsageError
 
 _INTERRUPTED = 130
@@ -31,20 +32,20 @@ _OBJECTS_FIRST, _OBJECTS_LATER = 500_000, 50_000  # new objects until the garbag
 
 # Where each command is in this folder, and its line in `shardlift --help`.
 COMMANDS = {
-    "check": ("upgrades.check", "Show whether a cluster can be upgraded, and the whole plan. Changes nothing."),
+    "check": ("upgrades.check", "Whether a cluster can be upgraded, and the plan. Changes nothing."),
     "upgrade": ("upgrades.upgrade", "Upgrade all nodes of a cluster, once all checks have passed."),
-    "task": ("tasks.app", "Upgrades and other tasks: follow, pause, retry or abort them."),
+    "task": ("tasks.app", "Follow, approve, pause, retry or abort an upgrade or other task."),
     "route": ("upgrade_paths.app", "Upgrade paths: several upgrades in a row."),
     "reindex": ("reindexing.reindex", "Rebuild indices that a newer version cannot open."),
     "migrate": ("moves.migrate", "Move nodes to another zone, or spread them over several."),
     "replace": ("moves.replace", "Replace a node by a new one of the same name."),
     "restart": ("moves.restart", "Restart nodes one by one."),
-    "cluster": ("clusters.app", "Clusters and their nodes."),
-    "host": ("hosts.app", "Spare hosts of a cluster, and the host agent that an administrator installs."),
+    "cluster": ("clusters.app", "Adopt, create, list and forget clusters."),
+    "host": ("hosts.app", "Spare hosts of a cluster, and the host agent."),
     "snapshot": ("snapshots.app", "Snapshots of a cluster."),
     "image": ("images.app", "Engine images: releases that nodes can run."),
     "serve": ("serve.serve", "Serve the API and run all tasks, until Ctrl-C."),
-    "worker": ("serve.worker", "Run tasks beside the servers of the same database, until Ctrl-C."),
+    "worker": ("serve.worker", "Run tasks beside the servers of the same database."),
     "service": ("systemd.app", "Shardlift as a service of this machine, under systemd."),
     "backup": ("backups.backup", "Write everything that this home knows into one file."),
     "restore": ("backups.restore", "Restore a backup into an empty home."),
@@ -57,8 +58,8 @@ COMMANDS = {
     "agency": ("agencies.app", "Agencies: names for what CSS requests may do."),
     "audit": ("audit.app", "Who requested which change."),
     "docs": ("docs.docs", "The manual of this version."),
-    "demo": ("demo.demo", "Upgrade a real cluster under load, prove that no data was lost, and clean up."),
-    "emulate": ("emulate.emulate", "Serve the CSS API with a simulated cluster, to test automation against."),
+    "demo": ("demo.demo", "Upgrade real nodes under load, and prove that nothing is lost."),
+    "emulate": ("emulate.emulate", "Serve the CSS API with a simulated cluster, to test automation."),
     "fault": ("faults.app", "Make simulated clusters fail on demand."),
 }
 
@@ -69,6 +70,10 @@ class _Commands(TyperGroup):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         name, _, rest = super().resolve_command(ctx, args)  # fails for an unknown name
         return name, load(str(name)), rest
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        del ctx, formatter
+        print_root_help(self, {name: summary for name, (_, summary) in COMMANDS.items()})
 
 
 def load(name: str) -> Any:
@@ -81,7 +86,15 @@ def load(name: str) -> Any:
         parent.add_typer(found, name=name, help=summary)
     else:
         parent.command(name)(found)
-    return get_group(parent).commands[name]
+    return _with_help(name, get_group(parent).commands[name])
+
+
+def _with_help(name: str, command: Any) -> Any:
+    """Replace Typer's help, which shows Python's types, and has neither examples nor groups."""
+    command.format_help = lambda _context, _formatter: print_help(name, command)
+    for word, below in getattr(command, "commands", {}).items():
+        _with_help(f"{name} {word}", below)
+    return command
 
 
 def _spelled(word: str) -> str:
@@ -115,7 +128,8 @@ def root(
 ) -> None:
     """Upgrade Elasticsearch and OpenSearch clusters node by node.
 
-    Shardlift keeps its data in the folder SHARDLIFT_HOME.
+    `shardlift COMMAND --help` has options and examples, and `shardlift docs` is the manual. Shardlift keeps its data in
+    the folder SHARDLIFT_HOME.
 
     Exit codes: 0 done, 1 failed, 2 wrong usage, 3 refused, 4 not found, 5 busy.
     """

@@ -33,14 +33,20 @@ _MARKS = {
     "ok": ("✓", "+", "green"),
     "later": ("·", ".", "dim"),
 }
-_TO_COPY = re.compile(r"(`[^` ]++ [^`]++`|\b(?:GET|PUT|POST|DELETE) [\w%*,./?=&-]++ \{[^`]*\})")
+_CODE = re.compile(r"`[^`]++`")
+_BOUND = "\ue000"  # stands for a space at which no line ends; `printable` lets none through
+_CODE_OR_REQUEST = re.compile(r"(`[^`]++`|\b(?:GET|PUT|POST|DELETE) [\w%*,./?=&-]++ \{[^`]*\})")
 
 
 class Sheet:
-    """Collects the lines of one answer, for `print` or for a live view. A `Text` keeps its style, and is trusted."""
+    """Collects the lines of one answer, for `print` or for a live view. A `Text` keeps its style, and is trusted.
 
-    def __init__(self, console: Console) -> None:
+    `prose`: its sentences only mention commands, so these get no line of their own.
+    """
+
+    def __init__(self, console: Console, *, prose: bool = False) -> None:
         self.console = console
+        self._prose = prose
         self.width = console.width
         self.ascii_only = not console.encoding.startswith("utf")
         self.lines: list[Text] = []
@@ -76,7 +82,7 @@ class Sheet:
         """Add a paragraph behind `lead`. Its further lines begin at the column `hang`, by default below the first."""
         first = Text.assemble(" " * indent, lead if isinstance(lead, Text) else printable(lead))
         hang = first.cell_len if hang is None else hang
-        line, *rest = _wrapped(printable(words), self.width - first.cell_len, self.width - hang)
+        line, *rest = _wrapped(printable(words), self.width - first.cell_len, self.width - hang, prose=self._prose)
         self.lines.append(Text.assemble(first, (line, style)))
         self.lines[-1].rstrip()
         self.lines += [Text.assemble(" " * hang, (one, style)) for one in rest]
@@ -148,17 +154,30 @@ def _padded(words: str, width: int) -> str:
     return words + " " * (width - cell_len(words))
 
 
-def _wrapped(words: str, first_room: int, room: int) -> list[str]:
+def _wrapped(words: str, first_room: int, room: int, *, prose: bool) -> list[str]:
     """Break between words. If the text needs several lines, each command in it gets one of its own."""
     if cell_len(words) <= first_room or room > PIPE_WIDTH // 2:
         return [words]
     lines: list[str] = []
-    for at, part in enumerate(_TO_COPY.split(words)):
+    for at, part in enumerate([words] if prose else _parts(words)):
         if at % 2:
             lines += ["", _GAP + part.strip("`")] if not lines else [_GAP + part.strip("`")]
         else:
-            lines += _filled(part.lstrip(",;. ") if at else part, room if lines else first_room, room)
-    return lines
+            bound = _CODE.sub(lambda code: code[0].replace(" ", _BOUND), part.lstrip(",;. ") if at else part)
+            lines += (line.replace(_BOUND, " ") for line in _filled(bound, room if lines else first_room, room))
+    return lines or [""]
+
+
+def _parts(words: str) -> list[str]:
+    """Return text and what to copy in turns, beginning with text."""
+    parts = [""]
+    for at, piece in enumerate(_CODE_OR_REQUEST.split(words)):
+        # Two words, such as `task approve`, only name a command.
+        if at % 2 and (piece.count(" ") > 1 or piece.startswith("`shardlift ")):
+            parts += [piece, ""]
+        else:
+            parts[-1] += piece
+    return parts
 
 
 def _filled(words: str, first_room: int, room: int) -> Iterator[str]:
