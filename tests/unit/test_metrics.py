@@ -9,8 +9,12 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from shardlift.model import TaskStatus, Wait, WaitKind
+from shardlift.model import Fault, FaultKind, TaskStatus, Wait, WaitKind
 from shardlift.server.metrics import task_state
+from shardlift.simulator import faults
+from shardlift.summary import standings, summaries
+from shardlift.summary.brief import brief
+from shardlift.summary.data import State
 from tests.support.api.api_client import open_api
 from tests.support.api.api_world import World, make_world
 from tests.support.clusters.observations import CLUSTER, NEW
@@ -42,6 +46,19 @@ async def test_a_scrape_has_the_newest_task_of_each_cluster(world: World) -> Non
     ]
     assert found["shardlift_task_nodes", *name, "waiting"] == 3
     assert ("shardlift_task_last_progress_timestamp_seconds", *name) in found
+
+
+@pytest.mark.asyncio(loop_scope="session")
+async def test_a_disk_above_the_flood_stage_is_trouble_everywhere(world: World) -> None:
+    node = world.cluster.nodes[0].name
+    fault = Fault("full", FaultKind.DISK_FULL, world.service.clock.now(), node=node)
+    faults.add(world.service.backend.simulated.get(world.cluster.id), fault)
+    assert (await scrape(world, world.mine.token))["shardlift_disk_flooded", "books", node, world.mine.project] == 1
+    one = await standings.of_cluster(world.service, world.cluster)
+    found = await summaries.of_cluster(world.service, one, may_act=True, may_rebuild=True)
+    assert (found.state, found.sentence) == (State.TROUBLE, f"books: {node} is above the flood-stage watermark")
+    assert [fact.answer for fact in found.facts[:2]] == ["Yes", "Yes"]
+    assert brief(one, may_act=True)[0] == "Disk full:"
 
 
 async def test_an_administrator_scrapes_all_projects_and_a_viewer_its_own(fast_home: Path) -> None:

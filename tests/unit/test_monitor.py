@@ -11,7 +11,7 @@ from types import SimpleNamespace
 from sqlalchemy import update
 
 from shardlift.errors import EngineError
-from shardlift.model import Health
+from shardlift.model import ClusterSettings, Health
 from shardlift.model.time_series import POINTS_MAX, Point, Served, TimeSeries
 from shardlift.store.sqlite import open_database
 from shardlift.store.store import Store
@@ -30,7 +30,7 @@ class Backend:
     """Its cluster answers with `nodes`, or not at all. It waits for `answers` first."""
 
     def __init__(self) -> None:
-        self.nodes, self.answers = (), asyncio.Event()
+        self.nodes, self.answers, self.persistent = (), asyncio.Event(), {}
         self.answers.set()
 
     @asynccontextmanager
@@ -46,9 +46,42 @@ class Backend:
     async def nodes_with_load(self):
         return self.nodes
 
+    async def settings(self, *, defaults: bool):
+        assert defaults, "a watermark can come from the configuration file"
+        return ClusterSettings(self.persistent)
+
 
 def loaded(node, process: str, searches: int, ms: int, started_ms: int = 0):
     return replace(node, ephemeral_id=process, search_total=searches, search_time_ms=ms, started_at_ms=started_ms)
+
+
+async def test_a_cluster_is_silent_since_its_first_missing_answer_also_if_nobody_has_looked() -> None:
+    backend, clock = Backend(), HandClock()
+    monitor = Monitor(backend, clock)
+    first = await monitor.read(CLUSTER)
+    clock.forward(600)
+    assert (await monitor.read(CLUSTER)).since == first.at
+    for backend.nodes in (NODES, ()):
+        clock.forward(600)
+        last = await monitor.read(CLUSTER)
+    assert last.since == last.at
+
+
+async def test_the_flood_stage_is_that_of_the_cluster() -> None:
+    backend, clock = Backend(), HandClock()
+    monitor, full = Monitor(backend, clock), replace(NODES[0], disk_available_bytes=40)
+    others = [
+        replace(full, name=role, roles=frozenset({role})) for role in ("data_frozen", "cluster_manager", "ingest")
+    ]
+    backend.nodes, disk = (full, *others, NODES[1]), "cluster.routing.allocation.disk."
+    for backend.persistent, after_s, flooded in (
+        ({}, 60, (full.name,)),
+        ({f"{disk}watermark.flood_stage": "97%"}, 60, ()),
+        ({f"{disk}watermark.flood_stage": "950b"}, 600, (full.name, NODES[1].name)),
+        ({f"{disk}threshold_enabled": "false"}, 60, ()),
+    ):
+        clock.forward(after_s)
+        assert (await monitor.read(CLUSTER)).flooded == flooded, backend.persistent
 
 
 async def test_only_the_time_between_two_readings_counts() -> None:

@@ -39,7 +39,9 @@ from shardlift.summary import wording
 from shardlift.summary.data import AuditRecord, State
 from shardlift.summary.facts import must_act, users
 from shardlift.summary.of_check import verdict
+from shardlift.summary.of_cluster import idle_summary, trouble_summary
 from shardlift.summary.of_task import task_summary
+from shardlift.summary.pace import usual_s
 from shardlift.summary.standing import Standing
 from shardlift.summary.standings import Survey
 from shardlift.watching.canary import Comparison, since_start
@@ -83,6 +85,29 @@ def test_the_end_is_one_time_and_not_a_range() -> None:
 
 def test_the_pace_is_that_of_the_nodes_that_are_done() -> None:
     assert plain(summary(standing(2 * STEPS + 10)).facts[2].answer) == "13 min a node"
+
+
+def test_the_pace_agrees_with_the_end_after_a_slow_canary() -> None:
+    one = with_row(standing(2 * STEPS), SubStep.CLUSTER_REJOIN, end=START + timedelta(hours=2), evidence={})
+    nodes = tuple((replace(node, canary=node.name == ONE),) for node in one.task.plan.nodes)
+    waiting = [replace(row, status=StepStatus.WAITING, begin=None) for row in one.task.steps[2 * STEPS :]]
+    task = replace(one.task, steps=(*one.task.steps[: 2 * STEPS], *waiting), approved=True)
+    one = replace(one, task=replace(task, plan=replace(task.plan, batches=nodes)))
+    assert usual_s(one.task, one.done, one.now) == one.eta.batches_s[-1] == STEPS * 60
+
+
+def test_the_cause_stays_on_the_card_of_the_cluster_after_the_end() -> None:
+    one = standing(10, there=(TWO, THREE), status=TaskStatus.FAILED, ended_at=START, aborting=True)
+    one = with_row(one, 10, status=StepStatus.FAILED, end=START, evidence={"cause": "no heap", "log": ["a: no heap"]})
+    found = trouble_summary(one, may_act=True)
+    assert (found.sentence, found.log) == (f"books: {ONE} is down. No heap", ("a: no heap",))
+    assert found.steps[0].title == f"Remove the cause on {ONE}"
+    assert "and then upgrades 2 more nodes" in found.steps[1].text
+    assert idle_summary(replace(one, seen=standing().seen)).detail == f"Its last upgrade failed at {ONE}: No heap."
+
+
+def test_a_long_cause_is_cut_between_words_and_says_so() -> None:
+    assert wording.sentence(wording.cut("es-3 did not start " * 9)).endswith("start es-3 [...].")
 
 
 def test_the_first_node_has_an_end_by_its_bytes() -> None:

@@ -13,7 +13,8 @@ from shardlift.model.values.numbers import size
 _DISK = "cluster.routing.allocation.disk."
 WATERMARK_LOW = f"{_DISK}watermark.low"
 _HIGH = f"{_DISK}watermark.high"
-_LOW_DEFAULT, _HIGH_DEFAULT = "85%", "90%"  # of both engines, all versions
+_FLOOD = f"{_DISK}watermark.flood_stage"
+_LOW_DEFAULT, _HIGH_DEFAULT, _FLOOD_DEFAULT = "85%", "90%", "95%"  # of both engines, all versions
 
 
 def size_bytes(text: str) -> int | None:
@@ -43,6 +44,11 @@ def free_at_low(settings: ClusterSettings, total_bytes: int) -> int | None:
 def free_at_high(settings: ClusterSettings, total_bytes: int) -> int | None:
     """The same at the high watermark."""
     return _free_at(settings, _HIGH, (settings.effective(_HIGH) or _HIGH_DEFAULT).strip(), total_bytes)
+
+
+def free_at_flood_stage(settings: ClusterSettings, total_bytes: int) -> int | None:
+    """The same at the flood stage, above which the engine blocks writes to each index with a shard on the node."""
+    return _free_at(settings, _FLOOD, (settings.effective(_FLOOD) or _FLOOD_DEFAULT).strip(), total_bytes)
 
 
 def _free_at(settings: ClusterSettings, watermark: str, text: str, total_bytes: int) -> int | None:

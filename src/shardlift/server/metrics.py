@@ -1,8 +1,9 @@
-"""`/metrics` for Prometheus: the newest task of each cluster, and settings that Shardlift has not restored."""
+"""`/metrics` for Prometheus: the newest task of each cluster, full disks, and settings that are not restored."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+import asyncio
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime
 
 from fastapi import APIRouter, Request
@@ -13,12 +14,13 @@ from starlette.responses import Response
 
 from shardlift import __version__
 from shardlift.access.rights import Level, Right, serves
-from shardlift.model import StepStatus, Task, TaskStatus, open_at
+from shardlift.model import Cluster, ClusterStatus, StepStatus, Task, TaskStatus, open_at
 from shardlift.planning.estimates.eta import eta
 from shardlift.server.auth.callers import Caller, authenticate, permit_route
 from shardlift.service.service import Service
 from shardlift.store.journal import held_settings
 from shardlift.summary.phase import Phase, phase_of
+from shardlift.watching.monitor import OLD_S
 
 router = APIRouter()
 
@@ -62,7 +64,9 @@ async def metrics_text(service: Service, project_id: str | None) -> bytes:
     watched = [(names[cluster_id], task) for cluster_id, task in tasks.items()]
     held = await held_settings(service.store.database)
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_Families([*_families(watched, now), _held(names, tasks, held)]))
+    registry.register(
+        _Families([*_families(watched, now), _held(names, tasks, held), await _flooded(service, clusters, names)])
+    )
     return generate_latest(registry)
 
 
@@ -128,6 +132,17 @@ def _closes_s(task: Task, now: datetime) -> float:
     """Return for how long some window is still open. One is open now."""
     ends = [end for window in task.policy.windows for begin, end in window.spans(now) if begin <= now < end]
     return (max(ends) - now).total_seconds()
+
+
+async def _flooded(service: Service, clusters: Sequence[Cluster], names: dict[str, tuple[str, str]]) -> Metric:
+    """Return the nodes that block writes. A server reads each real cluster once a minute anyway."""
+    family = _gauge("shardlift_disk_flooded", "Data nodes above the flood-stage watermark; always 1", "node")
+    asked = [one for one in clusters if one.status is ClusterStatus.AVAILABLE]
+    readings = await asyncio.gather(*(service.monitor.read(one, fresh_s=OLD_S) for one in asked))
+    for cluster, seen in zip(asked, readings, strict=True):
+        for node in seen.flooded:
+            family.add_metric([*names[cluster.id], node], 1)
+    return family
 
 
 def _held(names: dict[str, tuple[str, str]], tasks: dict[str, Task], held: Iterable[tuple[str, str, str]]) -> Metric:

@@ -5,11 +5,12 @@ from __future__ import annotations
 from datetime import timedelta
 
 from shardlift.model import Health, WaitKind
+from shardlift.summary.failure import cause_of
 from shardlift.summary.of_cluster import too_old
-from shardlift.summary.of_task import cause_of, ends_in_s
+from shardlift.summary.of_task import ends_in_s
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing, Trouble
-from shardlift.summary.wording import NOUNS, about, at_time, count, message, named, some, text, when
+from shardlift.summary.wording import NOUNS, about, at_time, count, message, named, some, some_are, text, when
 
 
 def brief(one: Standing, *, may_act: bool) -> tuple[str, str]:
@@ -20,6 +21,8 @@ def brief(one: Standing, *, may_act: bool) -> tuple[str, str]:
 def _trouble(one: Standing) -> tuple[str, str]:
     if one.trouble is Trouble.SILENT:
         return "Does not answer", text("since {}", when(one.seen.since or one.seen.at, one.now))
+    if one.trouble is Trouble.FLOODED:
+        return "Disk full:", text("{} above the flood-stage watermark, so writes fail", some_are(one.seen.flooded))
     if one.trouble is Trouble.RED:
         return (
             "Red:",

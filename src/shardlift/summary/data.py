@@ -55,9 +55,12 @@ class Action:
 
 @dataclass(frozen=True, slots=True)
 class Fact:
+    """`warns`: the answer is a risk that nobody should overlook."""
+
     label: str
     answer: str
     why: str = ""
+    warns: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ from shardlift.model.time_series import Served
 from shardlift.planning.snapshots import LastSnapshots
 from shardlift.summary.data import Fact
 from shardlift.summary.standing import Standing, Trouble
-from shardlift.summary.wording import ENGINES, count, ms, release, some, text, when
+from shardlift.summary.wording import ENGINES, count, ms, release, some, some_are, text, when
 
 _SLOWER = 1.5  # times as slow as before
 _SLOWER_MS = 20  # and by so much at least
@@ -25,6 +25,8 @@ def must_act(standing: Standing, *, may_act: bool, answer: str = "No", why: str 
         return Fact(label, "Yes", text("{} {} down", some(standing.down), verb))
     if standing.trouble is Trouble.RED:
         return Fact(label, "Yes", "The cluster is red")
+    if standing.seen.flooded:
+        return Fact(label, "Yes", text("{} out of disk space", some_are(standing.seen.flooded)))
     if standing.seen.health is None and answer == "No" and not standing.away:
         return Fact(label, "Not known yet", "Shardlift is asking the cluster")
     return Fact(label, answer, why)
@@ -37,8 +39,9 @@ def users(standing: Standing) -> Fact:
         if seen.since is None:
             return Fact(label, "Not known yet", "Shardlift is asking the cluster")
         return Fact(label, "Nobody knows", "Shardlift gets no answer; perhaps they get none either")
-    if standing.trouble is Trouble.RED:
-        return Fact(label, "Yes", f"In {count(len(seen.lost), 'index', 'indices')}")
+    if standing.trouble is Trouble.RED or seen.flooded:
+        lost = f"In {count(len(seen.lost), 'index', 'indices')}"
+        return Fact(label, "Yes", lost if seen.lost else "Writes fail in indices with a shard on a full disk")
     before = None if standing.is_idle else standing.series.before
     if seen.load is not None and (slower := _slower(seen.load, before)):
         return Fact(label, "Perhaps", slower)
@@ -96,10 +99,12 @@ def releases(standing: Standing) -> str:
 def last_snapshot(saved: LastSnapshots | None, now: datetime, label: str = "Last snapshot") -> Fact:
     if saved is None or saved.missing is None:
         return Fact(label, "Unknown")
-    indices = count(saved.indices, "index", "indices")
     if not saved.indices:
         return Fact(label, "Not needed", "There is no index")
     if saved.missing:
         none = len(saved.missing) == saved.indices
-        return Fact(label, "None" if none else "Incomplete", f"{len(saved.missing)} of {indices} are in no snapshot")
-    return Fact(label, when(saved.oldest_at, now) if saved.oldest_at else "Complete", f"It has {indices}: all")
+        lacking = f"{count(len(saved.missing), 'index', 'indices')} of {saved.indices:,}"
+        why = "No index is in a snapshot" if none else f"No snapshot has {lacking}"
+        return Fact(label, "None" if none else "Incomplete", why, warns=True)
+    every = "the only index" if saved.indices == 1 else f"all {saved.indices:,} indices"
+    return Fact(label, when(saved.oldest_at, now) if saved.oldest_at else "Complete", f"It has {every}")

@@ -6,10 +6,11 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from shardlift.hosts.kinds import kind_of
-from shardlift.model import Cluster, ClusterStatus, Health, Image, TaskKind, WaitKind
+from shardlift.model import Cluster, ClusterStatus, EngineKind, Health, Image, TaskKind, Version, WaitKind
 from shardlift.service.clusters.repairs import left_half_done
 from shardlift.summary.data import Action, ActionKind, Fact, State, Step, Summary
 from shardlift.summary.facts import must_act, releases, users
+from shardlift.summary.failure import around_cause, cause_of, whole_cause
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing, Trouble
 from shardlift.summary.wording import (
@@ -17,18 +18,21 @@ from shardlift.summary.wording import (
     at_time,
     count,
     cut,
+    joined,
     message,
     ms,
     named,
     release,
     sentence,
     some,
+    some_are,
     text,
     when,
 )
 from shardlift.text.printed import command
 
 _TODO_MAX = 3
+_LIFTS_BLOCKS = Version.parse("7.4.0")  # of Elasticsearch
 _LOOK = "sudo journalctl --unit '*search*' --unit wazuh-indexer --unit graylog-datanode --since '1 hour ago'"
 
 
@@ -54,16 +58,26 @@ def idle_summary(standing: Standing, *more: Fact) -> Summary:
         speed,
         *more,
     )
+    failed = _last_failure(standing)
     if mixed and (rest := _upgrade_again(standing, "Upgrade the others")):
-        detail = "Both versions work side by side, but shards cannot move from a new node to an old one."
+        detail = joined(
+            (failed, "Both versions work side by side, but shards cannot move from a new node to an old one.")
+        )
         return Summary(standing.state, text("{} {}: {}", cluster.name, how, releases(standing)), detail, (rest,), facts)
     if newer is None:
-        return Summary(standing.state, text("{} {}, and up to date", cluster.name, how), "", (), facts)
+        return Summary(standing.state, text("{} {}, and up to date", cluster.name, how), failed, (), facts)
     said = text("{} {}, and {} is available", cluster.name, how, release(newer.engine, newer.version))
     plan = check_upgrade(cluster, "See the plan", newer.reference)
-    return Summary(
-        standing.state, said, "The plan says whether it can go there now. It changes nothing.", (plan,), facts
-    )
+    detail = joined((failed, "The plan says whether it can go there now. It changes nothing."))
+    return Summary(standing.state, said, detail, (plan,), facts)
+
+
+def _last_failure(standing: Standing) -> str:
+    """Return why the last task has failed. Its end does not remove the cause, so the next one would meet it again."""
+    row, task = standing.failure, standing.task
+    if row is None or task is None or standing.phase is not Phase.STOPPED:
+        return ""
+    return text("Its last {} failed at {}: {}", NOUNS[task.kind], named(row.node), message(sentence(cause_of(row))))
 
 
 def _incomplete(standing: Standing) -> Summary:
@@ -81,9 +95,9 @@ def _incomplete(standing: Standing) -> Summary:
 
 
 def trouble_summary(standing: Standing, *, may_act: bool) -> Summary:
-    """Return the summary of a cluster that is silent or red, or that misses nodes."""
-    cluster, seen = standing.cluster, standing.seen
-    down = text("{} {} down", some(standing.down), "is" if len(standing.down) == 1 else "are")
+    """Return the summary of a cluster that is silent or red, or that misses nodes or disk space."""
+    cluster, seen, down = standing.cluster, standing.seen, text("{} down", some_are(standing.down))
+    failure = standing.failure if standing.failure and standing.failure.node in standing.down else None
     if standing.trouble is Trouble.SILENT:
         said = text("{} has not answered since {}", cluster.name, when(seen.since or seen.at, standing.now))
         detail: str = message(sentence(cut(seen.problem)))
@@ -92,17 +106,38 @@ def trouble_summary(standing: Standing, *, may_act: bool) -> Summary:
         detail = text(
             "Searches in these indices fail, and all others work.{}", text(" {}.", down) if standing.down else ""
         )
+    elif standing.trouble is Trouble.FLOODED:
+        said = text("{}: {} above the flood-stage watermark", cluster.name, some_are(seen.flooded))
+        detail = "The engine blocks writes to each index with a shard there. Searches still work."
     else:
-        said = text("{}: {}", cluster.name, down)
+        cause = text(". {}", message(sentence(cause_of(failure)).removesuffix("."))) if failure else ""
+        said = text("{}: {}{}", cluster.name, down, cause)
         detail = f"The other {count(len(seen.nodes), 'node answers', 'nodes answer')} all searches."
-    if standing.task is not None and cluster.busy_with is not None:
+    if failure is not None and standing.trouble is not Trouble.DOWN:
+        detail = joined((detail, _last_failure(standing)))
+    if standing.task is not None and cluster.busy_with is not None and standing.trouble is not Trouble.FLOODED:
         detail = text("{} The {} stops no further node until then.", detail, NOUNS[standing.task.kind])
     facts = (
         must_act(standing, may_act=may_act),
         users(standing),
         Fact("Version", release(cluster.engine, cluster.version), releases(standing) if standing.is_mixed else ""),
     )
-    return Summary(State.TROUBLE, said, detail, facts=facts, steps=tuple(_repairs(standing)))
+    steps = _make_room(standing) if standing.trouble is Trouble.FLOODED else _repairs(standing)
+    summary = Summary(State.TROUBLE, said, detail, facts=facts, steps=tuple(steps))
+    return summary if failure is None else replace(summary, log=around_cause(failure), cause=whole_cause(failure))
+
+
+def _make_room(standing: Standing) -> Iterator[Step]:
+    yield Step(
+        text("Free disk space on {}", some(standing.seen.flooded)),
+        "Enlarge the disk, add a data node, or delete indices that nobody needs.",
+    )
+    if standing.cluster.engine is EngineKind.ELASTICSEARCH and standing.cluster.version < _LIFTS_BLOCKS:
+        yield Step(
+            message("Then remove `index.blocks.read_only_allow_delete`"), "This release does not do that itself."
+        )
+    else:
+        yield Step("Then wait a moment", "Below the high watermark, the engine allows writes again.")
 
 
 def _repairs(standing: Standing) -> Iterator[Step]:
@@ -114,7 +149,13 @@ def _repairs(standing: Standing) -> Iterator[Step]:
         and task.kind is TaskKind.UPGRADING
         and (again := _upgrade_again(standing, "Repair it"))
     ):
-        why = "It may have half of the new release. A new upgrade repairs it first, and you see the plan before."
+        if standing.failure is not None:
+            yield Step(
+                text("Remove the cause on {}", named(standing.failure.node)), "Otherwise it fails in the same way."
+            )
+        others = len(task.total) - len(standing.done) - len(half)
+        follow = f", and then upgrades {count(others, 'more node')}" if others > 0 else ""
+        why = f"It may have half of the new release. A new upgrade repairs it first{follow}. You see the plan before."
         yield Step(text("The upgrade has ended at {}", some(half)), why, actions=(again,))
         return
     nodes = standing.down or (tuple(node.name for node in cluster.nodes) if standing.trouble is Trouble.SILENT else ())
@@ -180,7 +221,11 @@ def path_summary(
             detail = "It begins by itself once that upgrade has succeeded. If someone ends that one, this one ends too."
         elif waits is not None:
             said = text("{} goes to {} by itself", cluster.name, there)
+            opens = path.look_at if "window_opens" in waits.evidence else None
             detail = text("{}It waits for {}.", so_far, message(waits.reason))
+            if opens is not None:
+                at = at_time(opens, standing.now)
+                detail = text("{}Its maintenance window opens {}. Then it takes its snapshot.", so_far, at)
         return Summary(
             State.WAITING, said, detail, facts=(must_act(standing, may_act=may_act), users(standing), version)
         )

@@ -13,6 +13,7 @@ from shardlift.model.time_series import Served
 from shardlift.planning.estimates.bytes_moved import bytes_left, bytes_moved, bytes_per_s, evacuations
 from shardlift.summary.data import Action, ActionKind, AuditRecord, Fact, State, Step, Summary
 from shardlift.summary.facts import must_act, releases, users, version
+from shardlift.summary.failure import around_cause, cause_of, log_of, whole_cause
 from shardlift.summary.of_cluster import check_upgrade
 from shardlift.summary.pace import usual_s
 from shardlift.summary.phase import Absence, Phase, away_nodes
@@ -50,7 +51,7 @@ _RESULTS = {
     TaskKind.REPLACING: "has replaced {}",
     TaskKind.REBOOTING: "has restarted {}",
 }
-_LOG_LINES, _HOSTS_MAX = 12, 3
+_HOSTS_MAX = 3
 _COMMAND = re.compile(r"`([^`]+)`")
 
 
@@ -66,20 +67,6 @@ def ends_in_s(standing: Standing) -> float | None:
     task = standing.task
     asks = task is not None and (task.policy.by_hand or (task.policy.canary and not task.approved))
     return standing.eta.left_s if known and standing.eta is not None and not asks else None
-
-
-def cause_of(row: StepRow) -> str:
-    """Return why a sub-step has failed, in a few words: what the engine's log says, or else Shardlift's error."""
-    return cut(_whole_cause(row))
-
-
-def _whole_cause(row: StepRow) -> str:
-    return str(row.evidence.get("cause") or row.evidence.get("error") or row.desc)
-
-
-def _log_of(row: StepRow) -> tuple[str, ...]:
-    log = row.evidence.get("log")
-    return tuple(str(line) for line in log) if isinstance(log, list) else ()
 
 
 @dataclass(frozen=True)
@@ -333,7 +320,7 @@ class _Teller:
         if row is None:
             said = text("{}: the {} has failed. {}", self._name, self._noun, message(cut(self.task.fail_message or "")))
             return self._summary(said, "", third, retry, act="Yes")
-        one, cause, log = named(row.node), cause_of(row), _log_of(row)
+        one, cause, log = named(row.node), cause_of(row), log_of(row)
         what = "does not start" if row.order == SubStep.NODE_START else f"has failed at its {row.name.lower()}"
         said = text("{}: {} {}. {}", self._name, one, what, message(sentence(cause).removesuffix(".")))
         runs = next((node.version for node in standing.seen.nodes if node.name == row.node), None)
@@ -341,16 +328,13 @@ class _Teller:
             text("{} is down.", one) if row.node in standing.down else text("{} runs {}.", one, runs) if runs else ""
         )
         detail = text("The {} has stopped. {}", self._noun, state)
-        whole = _whole_cause(row)
-        hit = next((at for at in reversed(range(len(log))) if whole in log[at]), len(log))
-        shown = log[max(min(hit, len(log) - _LOG_LINES + 2) - 2, 0) :][:_LOG_LINES]
         summary = self._summary(said, detail, third, act="Yes", why="It does not go on by itself")
         todo = (*self._remedies(row), Step("Then let Shardlift try again", actions=(retry,)))
         return replace(
             summary,
             steps=todo,
-            log=shown,
-            cause=whole,
+            log=around_cause(row),
+            cause=whole_cause(row),
             error="\n".join((f"{self._name}: {row.node}: {row.name}: {row.desc}", *log)),
         )
 
@@ -367,7 +351,7 @@ class _Teller:
             Step(message(f"{one['subject']}: {one['reason']}"), message(sentence(one["remedy"]))) for one in findings
         ]
         error, remedy = str(row.evidence.get("error", "")), str(row.evidence.get("remedy", "remove the cause"))
-        error = "" if cause_of(row) == _whole_cause(row) else error  # the sentence has a short cause already
+        error = "" if cause_of(row) == whole_cause(row) else error  # the sentence has a short cause already
         return tuple(todo) or (
             Step("Remove the cause", message(" ".join(map(sentence, filter(None, (error, remedy)))))),
         )

@@ -8,6 +8,7 @@ from datetime import datetime
 from statistics import median
 
 from shardlift.model import NodePlan, StepRow, StepStatus, SubStep, Task
+from shardlift.planning.estimates.eta import eta
 
 _AWAY = range(SubStep.NODE_SHUTDOWN, SubStep.CLUSTER_REJOIN)
 _USUAL_OF = 9
@@ -23,7 +24,16 @@ class Part:
 
 
 def usual_s(task: Task, done: Sequence[str], now: datetime) -> float | None:
-    """Return the time of a node, by the last ones that are done. Waits for people do not count."""
+    """Return the time of a node. Waits for people do not count.
+
+    It is what the ETA expects of the nodes that have not begun, so that pace and end agree: a canary that was evacuated
+    says little about nodes that keep their data. Without such nodes, it is that of the last ones that are done.
+    """
+    estimate, begun = eta(task, now) if done else None, {*done, *task.current}
+    batches = zip(task.plan.batches, estimate.batches_s if estimate else (), strict=False)
+    coming = [(len(batch), left_s) for batch, left_s in batches if begun.isdisjoint(node.name for node in batch)]
+    if coming:
+        return sum(left_s for _, left_s in coming) / sum(nodes for nodes, _ in coming)
     last = set(done[-_USUAL_OF:])
     times = [work_s(parts_of(task, node, now)) for node in task.plan.nodes if node.name in last]
     return median(times) if times else None

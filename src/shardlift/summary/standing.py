@@ -39,6 +39,7 @@ class Trouble(Enum):
     SILENT = auto()
     RED = auto()
     DOWN = auto()
+    FLOODED = auto()
 
 
 _STATES = {
@@ -94,7 +95,10 @@ class Standing:
             return None if self.away and seen.since and self.now - seen.since < _ELECTION else Trouble.SILENT
         if seen.health.status is Health.RED and seen.lost:
             return Trouble.RED
-        return Trouble.DOWN if self.down else None
+        if self.down:
+            return Trouble.DOWN
+        asks = _STATES.get(self.phase) is State.NEEDS_OPERATOR  # its question stays; its facts name the disk
+        return Trouble.FLOODED if seen.flooded and not asks else None
 
     @cached_property
     def state(self) -> State:

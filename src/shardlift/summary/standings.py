@@ -38,10 +38,12 @@ class Survey:
     copies: Mapping[str, int]
     settings: ClusterSettings
     saved: LastSnapshots
+    elected: str | None = None
 
     @classmethod
     def of(cls, seen: Observation) -> Survey:
-        return cls({name: len(copies) for name, copies in seen.by_node.items()}, seen.settings, last_snapshots(seen))
+        copies = {name: len(held) for name, held in seen.by_node.items()}
+        return cls(copies, seen.settings, last_snapshots(seen), seen.elected)
 
 
 async def of_all(service: Service, project_id: str | None) -> list[Standing]:

@@ -98,7 +98,10 @@ def sentence(words: str) -> str:
 
 def cut(cause: str) -> str:
     """Return the beginning of a long cause. The log has the rest."""
-    return cause if len(cause) <= _CAUSE_MAX else f"{cause[:_CAUSE_MAX].rstrip()} ..."
+    words = cause[: _CAUSE_MAX + 1].rpartition(" ")[0]
+    return (
+        cause if len(cause) <= _CAUSE_MAX else f"{words if len(words) > _CAUSE_MAX / 2 else cause[:_CAUSE_MAX]} [...]"
+    )
 
 
 def release(engine: EngineKind, version: object) -> str:
@@ -181,3 +184,8 @@ def some(nodes: Sequence[str]) -> Text:
     if len(nodes) > _NAMES_MAX:
         shown.append(text("{} more", len(nodes) - _NAMES_MAX))
     return joined((joined(shown[:-1], ", "), *shown[-1:]), " and ")
+
+
+def some_are(nodes: Sequence[str]) -> Text:
+    """Return `a is`, or `a and b are`."""
+    return text("{} {}", some(nodes), "is" if len(nodes) == 1 else "are")

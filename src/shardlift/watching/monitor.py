@@ -5,16 +5,19 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any, TypeVar
 
 import structlog
 
-from shardlift.errors import ShardliftError
+from shardlift.engine.protocol import Engine
+from shardlift.errors import EngineError, ShardliftError
 from shardlift.execution.backend import Backend
-from shardlift.model import Cluster, Health, HealthSeen, NodeSeen, ShardCopy
+from shardlift.model import Cluster, ClusterSettings, Health, HealthSeen, NodeSeen, ShardCopy
+from shardlift.model.disk import free_at_flood_stage, thresholds_enabled
 from shardlift.model.time_series import STEP_S, Served
 from shardlift.system.clock import Clock
 
@@ -28,6 +31,7 @@ _AT_ONCE = 100
 _KEPT_S = 2 * OLD_S
 _LEVEL = timedelta(minutes=10)
 _SPANS_MAX = 120
+_WATERMARKS_S = 300.0  # they rarely change, and their answer is long
 
 _log = structlog.get_logger(__name__)
 
@@ -38,6 +42,7 @@ class Reading:
 
     Without both, Shardlift is still asking. `load`: of the last 15 seconds or more. `lost`: of each index, the shards
     without a copy that serves; only for a red cluster. `earlier`: without `health`, the nodes of the last answer.
+    `flooded`: the data nodes whose disk is above the flood-stage watermark.
     """
 
     at: datetime
@@ -48,6 +53,7 @@ class Reading:
     load: Served | None = None
     lost: Mapping[str, int] = field(default_factory=dict)
     earlier: tuple[NodeSeen, ...] = ()
+    flooded: tuple[str, ...] = ()
 
 
 @dataclass(slots=True)
@@ -68,6 +74,8 @@ class Monitor:
         self._clock = clock
         self._kept: dict[object, _Kept] = {}
         self._spans: dict[str, deque[tuple[datetime, Served]]] = {}
+        self._silent: dict[str, Reading] = {}  # also while nobody looks, so that `since` stays
+        self._watermarks: dict[str, tuple[float, ClusterSettings]] = {}
         self._forgot_s = clock.elapsed_s()
         self._turns = asyncio.Semaphore(_AT_ONCE)
 
@@ -109,6 +117,7 @@ class Monitor:
         if now_s > self._forgot_s + OLD_S:
             self._kept = {key: one for key, one in self._kept.items() if one.work or now_s - one.asked_s < _KEPT_S}
             self._spans = {key: spans for key, spans in self._spans.items() if key in self._kept}
+            self._watermarks = {key: one for key, one in self._watermarks.items() if key in self._kept}
             self._forgot_s = now_s
 
     async def _ask(self, kept: _Kept, ask: Callable[[Any], Awaitable[object]]) -> None:
@@ -131,17 +140,39 @@ class Monitor:
             async with asyncio.timeout(_ANSWER_S), self._backend.engine(cluster) as engine:
                 health, nodes = await engine.health(), await engine.nodes_with_load()
                 lost = _lost(await engine.shards()) if health.status is Health.RED else {}
+                flooded = await self._flooded(cluster, engine, nodes)
         except (ShardliftError, TimeoutError) as error:
             problem = error.message if isinstance(error, ShardliftError) else f"no answer within {_ANSWER_S:.0f} s"
-            last = last or Reading(at)
-            return Reading(at, problem=problem, since=last.since or at, earlier=last.nodes or last.earlier)
-        reading = Reading(at, health, nodes, lost=lost)
+            last = self._silent.get(cluster.id) or last or Reading(at)
+            silent = Reading(at, problem=problem, since=last.since or at, earlier=last.nodes or last.earlier)
+            self._silent[cluster.id] = silent
+            return silent
+        self._silent.pop(cluster.id, None)
+        reading = Reading(at, health, nodes, lost=lost, flooded=flooded)
         if last is None or last.health is None:
             return reading
         spans = self._spans.setdefault(cluster.id, deque(maxlen=_SPANS_MAX))
         spans.append((at, Served.between(last.nodes, nodes, last.at)))
         recent = (load for end, load in spans if (at - end).total_seconds() < STEP_S)
         return replace(reading, load=sum(recent, Served()))
+
+    async def _flooded(self, cluster: Cluster, engine: Engine, nodes: Sequence[NodeSeen]) -> tuple[str, ...]:
+        """Return the nodes above the flood stage. Before it names any, it reads the watermarks again."""
+        read_s, known = self._watermarks.get(cluster.id, (-math.inf, ClusterSettings()))
+        if self._clock.elapsed_s() - read_s > _WATERMARKS_S or _above_flood_stage(nodes, known):
+            with suppress(EngineError):  # the cluster has just answered, so it is not silent
+                known = await engine.settings(defaults=True)
+                self._watermarks[cluster.id] = self._clock.elapsed_s(), known
+        return _above_flood_stage(nodes, known)
+
+
+def _above_flood_stage(nodes: Sequence[NodeSeen], settings: ClusterSettings) -> tuple[str, ...]:
+    return tuple(
+        node.name
+        for node in (nodes if thresholds_enabled(settings) else ())
+        if node.holds_data and not node.only_caches and node.disk_total_bytes and node.disk_available_bytes is not None
+        if node.disk_available_bytes < (free_at_flood_stage(settings, node.disk_total_bytes) or 0)
+    )
 
 
 def _lost(copies: tuple[ShardCopy, ...]) -> dict[str, int]:

@@ -81,7 +81,7 @@ async def snapshot_first(ctx: JobContext, job: Job) -> Wait | None:
     now = ctx.in_s(0)
     if (opens := next_opening(job.request.policy.windows, now)) > now:  # a snapshot of today would be old then
         reason = f"its maintenance window, which opens at {opens:%Y-%m-%d %H:%M} UTC; then it takes its snapshot"
-        return Wait(WaitKind.OTHER, reason, until=opens)
+        return Wait(WaitKind.OTHER, reason, {"window_opens": opens.isoformat()}, until=opens)
     return await _snapshot(ctx, f"before-{job.id[:8]}", image)
 
 

@@ -22,7 +22,7 @@ STATES = {
     "window": ("sessions continues by itself on", "No"),
     "paused": ("metrics is paused after node", "Yes"),
     "failed": ("audit-log: audit-log-ess-esn-3-1 does not start. Unrecognized VM option 'Nonsense'", "Yes"),
-    "aborted": ("orders: orders-ess-esn-3-1 is down", "Yes"),
+    "aborted": ("orders: orders-ess-esn-3-1 is down. Unrecognized VM option", "Yes"),
     "done": ("books runs OpenSearch 3.4.0", None),
     "old_indices": ("mail-archive waits for you: 5 indices are too old for Elasticsearch 9.2.8", "Yes"),
     "running": ("search-prod upgrades node", "No"),
@@ -72,5 +72,11 @@ def test_each_state(site: Site, browser: Browser) -> None:
             page.goto(site.url + paths["blocked"])
             expect(page.locator(".todo")).to_contain_text("3.6 GiB of 97.7 GiB are free")
             page.goto(site.url)
-            assert page.title().startswith("✖ 4 of 15 clusters are in trouble, and 4 wait for you")
-            assert page.locator("tbody th").all_inner_texts()[:4] == [" audit-log", " invoices", " orders", " shop"]
+            assert page.title().startswith("✖ 5 of 15 clusters are in trouble, and 4 wait for you")
+            assert page.locator("tbody th").all_inner_texts()[:5] == [
+                " audit-log",
+                " geo-index",
+                " invoices",
+                " orders",
+                " shop",
+            ]

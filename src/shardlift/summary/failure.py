@@ -1,0 +1,29 @@
+"""Why a sub-step has failed, as its evidence says."""
+
+from __future__ import annotations
+
+from shardlift.model import StepRow
+from shardlift.summary.wording import cut
+
+_LOG_LINES = 12
+
+
+def cause_of(row: StepRow) -> str:
+    """Return why a sub-step has failed, in a few words: what the engine's log says, or else Shardlift's error."""
+    return cut(whole_cause(row))
+
+
+def whole_cause(row: StepRow) -> str:
+    return str(row.evidence.get("cause") or row.evidence.get("error") or row.desc)
+
+
+def log_of(row: StepRow) -> tuple[str, ...]:
+    log = row.evidence.get("log")
+    return tuple(str(line) for line in log) if isinstance(log, list) else ()
+
+
+def around_cause(row: StepRow) -> tuple[str, ...]:
+    """Return a few lines of the engine's log: those around the cause, or else its end."""
+    log, whole = log_of(row), whole_cause(row)
+    hit = next((at for at in reversed(range(len(log))) if whole in log[at]), len(log))
+    return log[max(min(hit, len(log) - _LOG_LINES + 2) - 2, 0) :][:_LOG_LINES]
