@@ -250,6 +250,11 @@ class Task:
         }
 
 
+def cause_from(desc: str, evidence: Mapping[str, object]) -> str:
+    """Return why a sub-step has failed: what the engine's log says, or else Shardlift's error."""
+    return str(evidence.get("cause") or evidence.get("error") or desc)
+
+
 def partial_account(task: Task, done: Sequence[str], image: Image | None) -> str:
     """Say how far a task came that ended early: `1 of 3 nodes run opensearch:3.4.0 (a), b, c as before`.
 

@@ -13,8 +13,10 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import FencedError
 from shardlift.model import Node, Policy, StepStatus, SubStep, TaskStatus, Wait
+from shardlift.model.task import cause_from
 from shardlift.store.codec import from_row, policy_from, wait_to_text
 from shardlift.store.database import Database
+from shardlift.store.interruptions import add_failure, set_wait
 from shardlift.store.leases import Lease
 from shardlift.store.tables import UtcTime, cluster, node, recovery, setting_change, step, task
 from shardlift.store.turns import SPARE
@@ -186,16 +188,14 @@ class Journal:
         evidence: Mapping[str, object],
         at: datetime,
     ) -> None:
-        await self._step(
-            _ENDED,
-            task_id,
-            name,
-            order,
-            new_status=str(status),
-            new_desc=desc,
-            new_evidence=dict(evidence),
-            at=at,
-        )
+        """End the sub-step. A failure is also kept apart from it, because a retry overwrites it."""
+        row = {"of_task": task_id, "of_node": name, "of_order": order, "at": at}
+        ended = {"new_status": str(status), "new_desc": desc, "new_evidence": dict(evidence)}
+        async with self._fenced() as connection:
+            await connection.execute(_REVISED, {"of_task": task_id})
+            await connection.execute(_ENDED, row | ended)
+            if status is StepStatus.FAILED:
+                await add_failure(connection, task_id, name, order, cause=cause_from(desc, evidence), at=at)
 
     async def node_switched(self, node_id: str, image_id: str, zone: str | None) -> None:
         """Record the node's new image, and its new zone unless that is None."""
@@ -258,26 +258,26 @@ class Journal:
 
     async def mark_active(self, task_id: str) -> None:
         """Record that the task works on a node again. Call this before you change anything."""
-        await self._control(task_id, at_rest=False, hold_until=None, waiting_for=None)
+        await self._control(task_id, None, at_rest=False, hold_until=None)
 
     async def prepared(self, task_id: str) -> None:
         """Record that all hosts are prepared, and that no rule about them blocks."""
-        await self._control(task_id, to_prepare=None, waiting_for=None)
+        await self._control(task_id, None, to_prepare=None)
 
     async def waiting(self, task_id: str, waits: Wait | None) -> None:
         """Record why the task does not start the next node."""
-        await self._control(task_id, waiting_for=wait_to_text(waits))
+        await self._control(task_id, waits)
 
     async def rest(self, task_id: str, waits: Wait, *, pause: bool) -> None:
         """Record that the task waits between two nodes. `pause`: until someone resumes it."""
         paused = {"paused": True} if pause else {}
-        await self._control(task_id, at_rest=True, waiting_for=wait_to_text(waits), hold_until=waits.until, **paused)
+        await self._control(task_id, waits, at_rest=True, hold_until=waits.until, **paused)
 
-    async def _control(self, task_id: str, **values: object) -> None:
+    async def _control(self, task_id: str, waits: Wait | None, **values: object) -> None:
+        values |= {"waiting_for": wait_to_text(waits), "revision": task.c.revision + 1}
         async with self._fenced() as connection:
-            await connection.execute(
-                update(task).where(task.c.id == task_id).values(**values, revision=task.c.revision + 1)
-            )
+            await connection.execute(update(task).where(task.c.id == task_id).values(values))
+            await set_wait(connection, task_id, waits, self.lease.clock.now())
 
     async def restored_keys(self, task_id: str) -> tuple[str, ...]:
         """Return the settings that the task had changed and Shardlift has reverted, sorted."""

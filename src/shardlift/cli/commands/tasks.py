@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from shardlift.cli.commands.reports import save_task_report
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import Session, client_of, next_step, session_of
 from shardlift.cli.display.output import AsJson, print_fields, print_json, print_table, say
@@ -82,6 +84,17 @@ def _say_who_works(session: Session, task: Document) -> None:
 def watch(context: typer.Context, task: TaskId, _: Verbose = False, as_json: AsJson = False) -> None:
     """Follow a task to its end. Exit code 0 only if it succeeds."""
     raise typer.Exit(watch_task(session_of(context), task, as_json=as_json))
+
+
+@app.command("report")
+def report(
+    context: typer.Context,
+    task: TaskId,
+    file: Annotated[Path, typer.Argument(help="The HTML file to write.")],
+    as_json: AsJson = False,
+) -> None:
+    """Write the report on a task: what has happened, who did it, and each failed attempt with its cause."""
+    save_task_report(client_of(context), task, file, as_json=as_json)
 
 
 @app.command("pause")

@@ -100,9 +100,12 @@ def page(visitor: Visitor | None, part: Shown, *, status: int = 200, live: str =
     return HTMLResponse(text, status, headers={"Cache-Control": "no-store"})
 
 
-def download(part: Shown, name: str) -> HTMLResponse:
+def as_file(part: Shown) -> str:
     """Return the page as one file that needs no server."""
-    text = _around(part, visitor=None, live="", style=Markup(asset("page.css").decode()))  # noqa: S704  (our own file)
+    return _around(part, visitor=None, live="", style=Markup(asset("page.css").decode()))  # noqa: S704  (our own file)
+
+
+def download(text: str, name: str) -> HTMLResponse:
     return HTMLResponse(text, headers={"Content-Disposition": f'attachment; filename="{name}.html"'})
 
 

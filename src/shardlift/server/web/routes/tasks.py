@@ -16,21 +16,18 @@ from shardlift.errors import NotFoundError, ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Fault, FaultKind, Task, TaskKind, TaskStatus
 from shardlift.model.requests import PolicyChange
-from shardlift.planning.estimates.first_estimate import batches_s
 from shardlift.server.backends import Backends
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import live_page, live_route
 from shardlift.server.web.render import Shown, download, page, shown
-from shardlift.server.web.views import history
+from shardlift.server.web.reports import account, report_of
 from shardlift.server.web.views.buttons import Button
 from shardlift.server.web.views.choices import choices, in_a_terminal, next_node
 from shardlift.server.web.views.cluster import compared, marked, worth_reading
 from shardlift.server.web.views.history import LIMITS
-from shardlift.server.web.views.nodes import picture
 from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.service import Service
 from shardlift.simulator import faults
-from shardlift.store.journal import changes_of
 from shardlift.summary import standings, summaries
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
@@ -63,31 +60,12 @@ async def _standing(visit: Visitor, task_id: str) -> tuple[Standing, Task]:
 
 
 async def _values(visit: Visitor, task_id: str, *, may_act: bool) -> dict[str, Any]:
-    """Return what the page of a task and its report share."""
+    """Return what the page of a task and its history share."""
     service = visit.service
     standing, task = await _standing(visit, task_id)
-    records, changes = await summaries.records_of(service, task), await changes_of(service.store.database, task.id)
-    guess_s: tuple[float, ...] = ()
-    if standing.phase is Phase.WINDOW and task.begun_at is None:
-        node_s = await standings.usual_restart_s(service, standing.cluster)
-        guess_s = batches_s(task.plan, node_s) if node_s is not None or kind_of(standing.cluster.driver).real else ()
-    return await work_values(service, standing) | {
-        "task": task,
-        "may_act": may_act,
-        "summary": await summaries.of_work(
-            service,
-            standing,
-            may_act=may_act,
-            may_rebuild=may_act and visit.may(Right.REBUILD_INDICES),
-            records=records,
-        ),
-        "picture": picture(standing, task, guess_s),
-        "moments": history.moments(standing, task, records),
-        "rules": list(history.rules(task)),
-        "changes": changes,
-        "settings": history.settings_now(task, changes),
-        "diffs": history.diffs(task),
-    }
+    may_rebuild = may_act and visit.may(Right.REBUILD_INDICES)
+    told = await account(service, standing, task, may_act=may_act, may_rebuild=may_rebuild)
+    return await work_values(service, standing) | told
 
 
 @live_route(router, "/tasks/{task_id}")
@@ -165,11 +143,8 @@ async def show_history(visit: Visit, task_id: str) -> HTMLResponse:
 @router.get("/tasks/{task_id}/report")
 @serves(Right.SEE)
 async def download_report(visit: Visit, task_id: str) -> HTMLResponse:
-    values = await _values(visit, task_id, may_act=False)
-    standing: Standing = values["standing"]
-    return download(
-        shown("history.html", **values, report=True), f"{standing.cluster.name}-{values['task'].created_at:%Y-%m-%d}"
-    )
+    report = await report_of(visit.service, await visit.task(task_id))
+    return download(report.html, report.name)
 
 
 @router.get("/tasks/{task_id}/nodes/{number}")

@@ -19,7 +19,7 @@ from shardlift.model.requests import UpgradeRequest
 from shardlift.planning.estimates.first_estimate import batches_s
 from shardlift.server.http_server import URL_MAX_BYTES
 from shardlift.server.web.forms import Form
-from shardlift.server.web.render import download, page, shown
+from shardlift.server.web.render import as_file, download, page, shown
 from shardlift.server.web.routes.jobs import start_task
 from shardlift.server.web.views.history import LIMITS, STRATEGIES
 from shardlift.server.web.views.nodes import planned
@@ -146,7 +146,8 @@ def _address(cluster: Cluster, form: Form) -> str:
 async def download_plan(visit: Visit, name: str) -> HTMLResponse:
     standing = await standings.of_cluster(visit.service, await visit.cluster(name))
     values = await _values(visit, standing, form_of(standing.cluster, visit.request.query_params))
-    return download(shown("check.html", **values | {"may_act": False}, report=True), f"{standing.cluster.name}-plan")
+    part = shown("check.html", **values | {"may_act": False}, report=True)
+    return download(as_file(part), f"{standing.cluster.name}-plan")
 
 
 @router.get("/clusters/{name}/upgrade/commands")

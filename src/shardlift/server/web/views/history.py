@@ -6,9 +6,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from shardlift.model import Policy, StepStatus, Strategy, SubStep, Task, TaskKind, TaskStatus
+from shardlift.model import Policy, Strategy, SubStep, Task, TaskKind, TaskStatus
+from shardlift.model.interruption import FAILURE, Interruption
 from shardlift.store.journal import SettingChange
 from shardlift.summary.data import AuditRecord, State
+from shardlift.summary.interruptions import words_of
 from shardlift.summary.standing import Standing
 from shardlift.summary.wording import NOUNS, count, joined, named, quantity, span, text
 
@@ -44,7 +46,9 @@ class Moment:
     text: str
 
 
-def moments(standing: Standing, task: Task, records: Iterable[AuditRecord]) -> list[Moment]:
+def moments(
+    standing: Standing, task: Task, records: Iterable[AuditRecord], interruptions: Sequence[Interruption] = ()
+) -> list[Moment]:
     """Return what has happened, the newest first: begin and end of each node, failures, and what people have done."""
     noun, found = NOUNS[task.kind], []
     for record in records:
@@ -62,13 +66,15 @@ def moments(standing: Standing, task: Task, records: Iterable[AuditRecord]) -> l
     new = f"runs {standing.target.version}" if standing.target and task.kind is TaskKind.UPGRADING else "is done"
     for row in (row for row in task.steps if row.begin is not None):
         begin = task.steps_of(row.node)[0].begin if row.order == SubStep.TASK_STATUS_UPDATE else None
-        if row.status is StepStatus.FAILED and row.end is not None:
-            found.append(Moment(row.end, State.TROUBLE, text("{} failed at its {}", named(row.node), row.name.lower())))
-        elif row.order == SubStep.DATA_MIGRATION and row.begin is not None:
+        if row.order == SubStep.DATA_MIGRATION and row.begin is not None:
             found.append(Moment(row.begin, State.RUNNING, text("{} began", named(row.node))))
         elif begin is not None and (done_at := row.done_at) is not None:
             took = span((done_at - begin).total_seconds())
             found.append(Moment(done_at, State.OK, text("{} {}, after {}", named(row.node), new, took)))
+    for one in interruptions:
+        began = Moment(one.begun_at or one.at, State.RUNNING, text("{} began", named(one.node or "")))
+        found += [began] if one.begun_at and began not in found else []
+        found.append(Moment(one.at, State.TROUBLE if one.kind == FAILURE else State.WAITING, words_of(one)))
     if task.ended_at is not None:
         good = task.status is TaskStatus.SUCCESS
         found.append(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from statistics import median
 
@@ -11,6 +11,7 @@ from shardlift.model import NodePlan, Plan, StepRow, StepStatus, SubStep, Task, 
 from shardlift.planning.estimates.bytes_moved import bytes_left, bytes_moved
 from shardlift.server.web.views.plots import Axis, Curve, growth, round_up, speed
 from shardlift.summary.data import State
+from shardlift.summary.interruptions import overlaid
 from shardlift.summary.pace import Part, begun_rows, parts_of, work_s
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
@@ -22,6 +23,7 @@ PHASES = {
     "away": ("is away", "Was away"),
     "back": ("catches up", "Caught up"),
     "hold": ("waits", "Waited for a person"),
+    "held": ("waits", "Waited for a maintenance window or a gate"),
     "fail": ("has failed", "Failed"),
 }
 _MINUTE_S = 60
@@ -70,14 +72,26 @@ class Picture:
         return [] if self.zones else [part for lane in self.lanes for part in lane.parts if part.phase == "away"]
 
 
-def picture(standing: Standing, task: Task, guess_s: Sequence[float] = (), *, squares: bool = False) -> Picture:
-    """Return the picture of a task. `guess_s`: for each batch, while the task has measured nothing itself."""
+def picture(
+    standing: Standing,
+    task: Task,
+    guess_s: Sequence[float] = (),
+    *,
+    squares: bool = False,
+    over: Mapping[str, Sequence[Part]] | None = None,
+) -> Picture:
+    """Return the picture of a task. `guess_s`: for each batch, while the task has measured nothing itself.
+
+    `over`: the failed attempts and the waits of each node.
+    """
     now, expected, done = standing.now.timestamp(), _expected(standing, task, guess_s), set(standing.done)
     lanes = tuple(
         _lane(standing, task, node, expected.get(node.name), done=node.name in done) for node in task.plan.nodes
     )
-    spans = [*((part.begin, part.end) for lane in lanes for part in lane.parts), *expected.values()]
     zones, shades = _zones(standing, lanes) if squares or len(lanes) > BARS_MAX else ((), ())
+    if over:
+        lanes = tuple(replace(lane, parts=overlaid(lane.parts, over.get(lane.name, ()))) for lane in lanes)
+    spans = [*((part.begin, part.end) for lane in lanes for part in lane.parts), *expected.values()]
     if not spans:
         return Picture(lanes, None, (), zones, shades)
     begin, end = min(one[0] for one in spans), max(one[1] for one in spans)

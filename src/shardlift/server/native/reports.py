@@ -1,0 +1,45 @@
+"""The report on a task in the native API."""
+
+# ruff: noqa: FAST003  # the path parameters are those of the dependencies, which ruff does not follow across modules
+
+from __future__ import annotations
+
+from fastapi import APIRouter
+from pydantic import Field
+
+from shardlift.access.rights import Right, serves
+from shardlift.server.native.access import OfTask, SignedIn
+from shardlift.server.native.schemas import Document, Moment
+
+router = APIRouter(prefix="/api/v1", tags=["native"])
+
+
+class InterruptionDocument(Document):
+    """A failed attempt, or a wait between two nodes."""
+
+    kind: str = Field(description="failure, pause, window or gates")
+    reason: str = Field(description="The cause of the failure, or what the task waited for")
+    at: Moment = Field(description="ISO 8601, UTC")
+    until: Moment | None = Field(description="ISO 8601, UTC; when the work went on, else null")
+    node: str | None = Field(description="The node that failed; null for a wait")
+    order: int | None = Field(description="The sub-step that failed; null for a wait")
+
+
+class ReportDocument(Document):
+    """The report on a task."""
+
+    task_id: str = Field(description="Task id")
+    interruptions: list[InterruptionDocument] = Field(description="The oldest first; they stay after a retry")
+    html: str = Field(description="The report that the page offers: one HTML file that needs no server")
+
+
+@router.get("/tasks/{task_id}/report", summary="The report on a task")
+@serves(Right.READ)
+async def show_report(caller: SignedIn, task: OfTask) -> ReportDocument:
+    """What has happened so far, who did it, and each failed attempt with its cause."""
+    from shardlift.server.web.reports import report_of  # noqa: PLC0415 - slow to import, and rarely needed
+
+    report = await report_of(caller.service, task)
+    return ReportDocument.model_validate(
+        {"task_id": task.id, "interruptions": report.interruptions, "html": report.html}
+    )

@@ -1,0 +1,65 @@
+"""The account of a task: what its page shows of it, and the report that the page and the native API give out."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from shardlift.hosts.kinds import kind_of
+from shardlift.model import Task
+from shardlift.model.interruption import Interruption
+from shardlift.planning.estimates.first_estimate import batches_s
+from shardlift.server.web.render import as_file, shown
+from shardlift.server.web.views import history
+from shardlift.server.web.views.nodes import picture
+from shardlift.service.service import Service
+from shardlift.store.journal import changes_of
+from shardlift.summary import standings, summaries
+from shardlift.summary.interruptions import interruptions_of, parts_by_node
+from shardlift.summary.phase import Phase
+from shardlift.summary.standing import Standing
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """`html` needs no server. `name`: for its file, without the ending."""
+
+    name: str
+    html: str
+    interruptions: Sequence[Interruption]
+
+
+async def account(
+    service: Service, standing: Standing, task: Task, *, may_act: bool = False, may_rebuild: bool = False
+) -> dict[str, Any]:
+    """Return the values that the page of a task, its history and its report share."""
+    records, changes = await summaries.records_of(service, task), await changes_of(service.store.database, task.id)
+    interruptions = await interruptions_of(service, task)
+    guess_s: tuple[float, ...] = ()
+    if standing.phase is Phase.WINDOW and task.begun_at is None:
+        node_s = await standings.usual_restart_s(service, standing.cluster)
+        guess_s = batches_s(task.plan, node_s) if node_s is not None or kind_of(standing.cluster.driver).real else ()
+    return {
+        "standing": standing,
+        "task": task,
+        "may_act": may_act,
+        "summary": await summaries.of_work(
+            service, standing, may_act=may_act, may_rebuild=may_rebuild, records=records
+        ),
+        "picture": picture(standing, task, guess_s, over=parts_by_node(task, interruptions, standing.now)),
+        "interruptions": interruptions,
+        "moments": history.moments(standing, task, records, interruptions),
+        "rules": list(history.rules(task)),
+        "changes": changes,
+        "settings": history.settings_now(task, changes),
+        "diffs": history.diffs(task),
+    }
+
+
+async def report_of(service: Service, task: Task) -> Report:
+    """Return the report on a task, as it stands now."""
+    standing = await standings.of_cluster(service, await service.cluster(task.cluster_id), task)
+    values = await account(service, standing, standing.task or task)
+    html = as_file(shown("history.html", **values, report=True))
+    return Report(f"{standing.cluster.name}-{task.created_at:%Y-%m-%d}", html, values["interruptions"])

@@ -1,0 +1,42 @@
+"""The failed attempts and the waits of tasks. Each write is part of a transaction of the journal."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from sqlalchemy import ColumnElement, func, insert, select, update
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from shardlift.model import Wait
+from shardlift.model.interruption import FAILURE, KEPT_WAITS, Interruption
+from shardlift.store.codec import from_row
+from shardlift.store.database import Database
+from shardlift.store.tables import interruption, step
+from shardlift.text.printed import printable
+
+
+async def add_failure(
+    connection: AsyncConnection, task_id: str, node: str, order: int, *, cause: str, at: datetime
+) -> None:
+    begun_at = await connection.scalar(
+        select(func.min(step.c.begin)).where(step.c.task_id == task_id, step.c.node == node)
+    )
+    values = {"kind": FAILURE, "reason": printable(cause), "at": at, "node": node, "order": order, "begun_at": begun_at}
+    await connection.execute(insert(interruption).values(task_id=task_id, **values))
+
+
+async def set_wait(connection: AsyncConnection, task_id: str, waits: Wait | None, at: datetime) -> None:
+    """End what has held the task up so far, and begin this wait. A wait whose reason changes stays one."""
+    kind = str(waits.kind) if waits is not None and waits.kind in KEPT_WAITS else ""
+    lasts: tuple[ColumnElement[bool], ...] = (interruption.c.task_id == task_id, interruption.c.until.is_(None))
+    await connection.execute(update(interruption).where(*lasts, interruption.c.kind != kind).values(until=at))
+    if waits is not None and kind and await connection.scalar(select(interruption.c.id).where(*lasts)) is None:
+        values = {"kind": kind, "reason": printable(waits.reason), "at": at}
+        await connection.execute(insert(interruption).values(task_id=task_id, **values))
+
+
+async def stored_interruptions(database: Database, task_id: str) -> tuple[Interruption, ...]:
+    """Return them, the oldest first. A process of an earlier release neither adds nor ends one."""
+    query = select(interruption).where(interruption.c.task_id == task_id).order_by(interruption.c.id)
+    async with database.read() as connection:
+        return tuple(from_row(Interruption, row) for row in await connection.execute(query))
