@@ -46,6 +46,10 @@ class SimBackend(Backend):
     def images(self) -> tuple[Image, ...]:
         return self._images
 
+    def target(self, cluster: Cluster, ref: str) -> Image:
+        del cluster
+        return self.image(ref)
+
     def image(self, ref: str) -> Image:
         for image in self._images:
             if ref in {image.id, image.reference, image.display_name}:
