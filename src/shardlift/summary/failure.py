@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from shardlift.model import StepRow
+from shardlift.model.task import cause_from
 from shardlift.summary.wording import cut
 
 _LOG_LINES = 12
@@ -14,7 +15,7 @@ def cause_of(row: StepRow) -> str:
 
 
 def whole_cause(row: StepRow) -> str:
-    return str(row.evidence.get("cause") or row.evidence.get("error") or row.desc)
+    return cause_from(row.desc, row.evidence)
 
 
 def log_of(row: StepRow) -> tuple[str, ...]:
