@@ -13,7 +13,7 @@ from shardlift.model import StepStatus, SubStep, Wait, WaitKind, paused
 from shardlift.store.journal import Journal
 from shardlift.summary.interruptions import interruptions_of, overlaid
 from shardlift.summary.pace import Part
-from tests.support.api.api_world import World
+from tests.support.api.api_world import NEW, World
 from tests.support.api.page_client import with_token
 
 
@@ -68,6 +68,16 @@ async def test_page_and_api_tell_of_each_wait_once_and_of_an_earlier_releases_fa
     row = replace(task.steps_of(second)[1], status=StepStatus.FAILED, desc="no room", end=service.clock.now())
     *_, failure = await interruptions_of(service, replace(task, steps=(row,)))
     assert (failure.node, failure.reason, failure.until) == (second, "no room", None)
+
+
+@pytest.mark.asyncio(loop_scope="session")
+async def test_the_report_on_a_plan_has_what_a_change_request_asks_for(world: World) -> None:
+    browser = await with_token(world.api, world.mine.token)
+    chosen = {"image": NEW, "chosen": "yes", "canary": "yes", "window": "sat 01:00-05:00", "heap_percent": "85"}
+    html = (await browser.get(f"/clusters/{world.cluster.id}/upgrade/report", params=chosen)).text
+    change = re.sub("<[^>]*>", " ", html.partition('id="h-change"')[2].partition("</dl>")[0].replace("&nbsp;", " "))
+    for words in ("OpenSearch 2.19.4", "OpenSearch 3.4.0", "-1 goes first", "sat 01:00-05:00", "85 %"):
+        assert words in " ".join(change.split())
 
 
 def test_a_failed_attempt_and_its_wait_cut_the_bar_of_the_node() -> None:

@@ -21,7 +21,7 @@ from shardlift.server.http_server import URL_MAX_BYTES
 from shardlift.server.web.forms import Form
 from shardlift.server.web.render import as_file, download, page, shown
 from shardlift.server.web.routes.jobs import start_task
-from shardlift.server.web.views.history import LIMITS, STRATEGIES
+from shardlift.server.web.views.history import LIMITS, STRATEGIES, planned_rules
 from shardlift.server.web.views.nodes import planned
 from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.rights import permit_check
@@ -114,6 +114,7 @@ async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, A
         "picture": None if plan is None else planned(plan, batches_s(plan, node_s)),
         "timed": node_s is not None,
         "query": urlencode(form.values),
+        "rules": list(planned_rules(plan, request_of(service, cluster, form).policy)),
     }
 
 

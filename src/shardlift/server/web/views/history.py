@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from shardlift.model import Policy, Strategy, SubStep, Task, TaskKind, TaskStatus
+from shardlift.model import Plan, Policy, Strategy, SubStep, Task, TaskKind, TaskStatus
 from shardlift.model.interruption import FAILURE, Interruption
 from shardlift.store.journal import SettingChange
 from shardlift.summary.data import AuditRecord, State
@@ -85,14 +85,32 @@ def moments(
 
 def rules(task: Task) -> Iterator[tuple[str, str]]:
     """Yield how the task goes from node to node."""
-    most, policy = max(map(len, task.plan.batches), default=1), task.policy
+    yield from _of_plan(task.plan)
+    if task.policy.canary:
+        yield "Canary", "Approved" if task.approved else "Waits for an approval"
+    yield from _of_policy(task.policy)
+
+
+def planned_rules(plan: Plan | None, policy: Policy) -> Iterator[tuple[str, str]]:
+    """Yield the same for a change request. `plan` is None if a finding blocks."""
+    if plan is not None:
+        yield from _of_plan(plan)
+    first = next((node.name for node in plan.nodes if node.canary), "") if plan else ""
+    waits = text("{} goes first, and waits for an approval", named(first) if first else "One node")
+    yield "Canary", waits if policy.canary else "None"
+    yield from _of_policy(policy)
+
+
+def _of_plan(plan: Plan) -> Iterator[tuple[str, str]]:
+    most = max(map(len, plan.batches), default=1)
     yield "Order", "One node at a time" if most == 1 else f"Up to {most} nodes at a time"
-    emptied = task.strategy.keeps_data and any(node.fresh_data for node in task.plan.nodes)
-    yield "The data of a node", "It is rebuilt from the other copies" if emptied else STRATEGIES[task.strategy][0]
+    emptied = plan.strategy.keeps_data and any(node.fresh_data for node in plan.nodes)
+    yield "The data of a node", "It is rebuilt from the other copies" if emptied else STRATEGIES[plan.strategy][0]
+
+
+def _of_policy(policy: Policy) -> Iterator[tuple[str, str]]:
     if policy.operated:
         yield "On the hosts", "A person works there" if policy.by_hand else "Your program works there"
-    if policy.canary:
-        yield "First node", "Approved" if task.approved else "Waits for an approval"
     yield "Hours", " or ".join(map(str, policy.windows)) or "At any time"
     yield "Waits for calm", _limits(policy) or "No"
 

@@ -60,7 +60,7 @@ class Row:
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """Clusters of one release that need nothing. `newer`: where they can go."""
+    """Clusters of one project and one release that need nothing. `newer`: where they can go."""
 
     release: str
     newer: Image | None
@@ -131,10 +131,11 @@ def _needs_nothing(one: Standing) -> bool:
 
 
 def _groups(standings: Sequence[Standing]) -> tuple[Group, ...]:
-    found: dict[tuple[str, Image | None], list[Standing]] = {}
+    found: dict[tuple[str, Image | None, str], list[Standing]] = {}
     for one in standings:
-        found.setdefault((release(one.cluster.engine, one.cluster.version), one.newer), []).append(one)
-    groups = (Group(name, newer, tuple(members)) for (name, newer), members in found.items())
+        key = release(one.cluster.engine, one.cluster.version), one.newer, one.cluster.project_id
+        found.setdefault(key, []).append(one)
+    groups = (Group(name, newer, tuple(members)) for (name, newer, _), members in found.items())
     return tuple(sorted(groups, key=lambda group: (group.newer is None, -len(group.members), group.release)))
 
 
