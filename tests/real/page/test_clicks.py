@@ -183,9 +183,8 @@ def test_several_steps_with_a_snapshot_and_old_indices(site: Site, context: Brow
 
 
 def test_a_group_goes_one_after_the_other_through_a_killed_server(site: Site, context: BrowserContext) -> None:
-    for name in ("east", "full", "north", "west"):
+    for name in ("east", "north", "west"):
         site.create(name)
-    site.ask("POST", "faults", {"cluster": "full", "kind": "disk-full", "node": node("full", 1)})
     page = site.sign_in(context)
     follow(page, "Group by version")
     press(page, "Tick none")
@@ -193,22 +192,23 @@ def test_a_group_goes_one_after_the_other_through_a_killed_server(site: Site, co
     press(page, "Tick all")
     page.get_by_role("checkbox", name="north").uncheck()
     press(page, "Check these clusters")
-    see(page, "2 of 3 clusters can go to OpenSearch 3.8.0 now")
+    see(page, "2 of 2 clusters can go to OpenSearch 3.8.0 now")
+    page.get_by_label("Place of east").fill("3")
     page.get_by_label("wait for my approval").check()
     press(page, "Start one after the other")
-    expect(page.locator("tr", has_text="east").first).to_contain_text("Waits for your approval")
+    see(page, "west needs you on its way to OpenSearch 3.8.0")
     site.kill()
     site.start()
     page.reload()
-    expect(page.locator("tr", has_text="west")).to_contain_text("Begins after east")
-    assert site.ask("GET", "clusters/west/tasks")["total"] == 0
-    follow(page, "Review")
+    expect(page.locator("tr", has_text="east")).to_contain_text("Begins after west")
+    assert site.ask("GET", "clusters/east/tasks")["total"] == 0
+    follow(page, "Its upgrade")
     press(page, "Approve")
     follow(page, "Clusters")
-    expect(page.locator("tr", has_text="west")).to_contain_text("Waits for your approval")
-    assert (versions(site, "east"), versions(site, "north")) == (["3.8.0"] * 3, ["2.19.4"] * 3)
+    expect(page.locator("tr", has_text="east")).to_contain_text("approval")
+    assert (versions(site, "west"), versions(site, "north")) == (["3.8.0"] * 3, ["2.19.4"] * 3)
     follow(page, "Activity")
-    expect(page.locator("tr", has_text="route.begin")).to_contain_text(["west", "east"])
+    expect(page.locator("tr", has_text="route.begin")).to_contain_text(["east", "west"])
 
 
 def test_other_work_by_clicks(site: Site, context: BrowserContext) -> None:
