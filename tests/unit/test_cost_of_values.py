@@ -23,7 +23,7 @@ import pytest
 
 from shardlift.model import values
 from shardlift.model.values import WrongValueError
-from shardlift.model.values.times import zone
+from shardlift.model.values.zones import zone
 from shardlift.server.docs import openapi_document
 from tests.support.api.api_client import BASE, ApiClient
 from tests.support.api.api_world import NEW, make_world

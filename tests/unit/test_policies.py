@@ -9,10 +9,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shardlift.cli.options.common import gates_of
+from shardlift.cli.options.common import gates_of, windows_of
 from shardlift.errors import UsageError
 from shardlift.model import Gates, Observation, OnBreach, Policy, Window, next_opening, open_at
 from shardlift.planning.gates import gate_findings, gates_unknown
+from shardlift.server.native.schemas import GatesBody, PolicyBody
 from shardlift.service.tasks.policies import policy_of
 from shardlift.store.codec import policy_from, policy_to_json
 from tests.support.clusters.observations import NAMES, member
@@ -124,6 +125,29 @@ def test_shardlift_refuses_a_wrong_gate(word: str, field: str) -> None:
         policy_of(False, gates_of([word]), [])
     assert refused.value.field == field
     assert refused.value.remedy
+
+
+@pytest.mark.parametrize(
+    "typed",
+    [
+        "heap_percent=85,5,search_latency_ms=200",
+        "Heap-Percent = 85,5 %; SEARCH_LATENCY_MS = 200",
+        "heap<=85.5% search-latency: 0.2s",
+    ],
+)
+def test_gates_in_other_forms_are_shown_as_understood(typed: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert policy_of(False, gates_of([typed]), []).gates == Gates(heap_percent=85.5, search_latency_ms=200)
+    assert capsys.readouterr().err == "gates: heap_percent=85.5, search_latency_ms=200\n"
+
+
+def test_the_api_takes_the_name_of_a_gate_in_any_spelling() -> None:
+    body = PolicyBody.model_validate({"gates": {"Heap-Percent": "85%", "on-breach": "PAUSE"}})
+    assert body.gates == GatesBody(heap_percent=85, on_breach="pause")
+
+
+def test_a_window_in_another_form_is_shown_as_understood(capsys: pytest.CaptureFixture[str]) -> None:
+    windows_of(["sat 22:00-24:00 UTC", "Friday 10pm-midnight berlin"])
+    assert capsys.readouterr().err == "maintenance window: fri 22:00-24:00 Europe/Berlin\n"
 
 
 def test_shardlift_refuses_a_repeated_gate_and_an_unknown_reaction() -> None:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from shardlift.model.values import WrongValueError
-from shardlift.model.values.numbers import duration, number, percent, size
+from shardlift.model.values.numbers import duration, number, percent, rate, size, whole_days
 
 
 @pytest.mark.parametrize(
@@ -40,6 +40,17 @@ from shardlift.model.values.numbers import duration, number, percent, size
         (size, "1 GiB", 2**30),
         (size, "1,5TB", 3 * 2**39),
         (size, "512M", 2**29),
+        *((size, typed, 2**31) for typed in ("2Gi", "2 gigabytes", "2 Gibibyte", "2\u00a0Go", "2 048 MiB", "2GByte")),
+        *((number, typed, 1_000_000) for typed in ("1,000,000", "1.000.000", "1\u202f000\u202f000", "1'000'000")),
+        *((number, typed, 1234.5) for typed in ("1,234.5", "1.234,5", "1 234,5")),
+        (number, "1.500", 1.5),
+        *((percent, typed, 85) for typed in ("85\u202f%", "%85", "85 per cent")),
+        *((duration, typed, 900) for typed in ("PT15M", "pt15m", "15M", "00:15:00", ".25h", "15\u00a0min.", "PT0,25H")),
+        *((duration, typed, 5400) for typed in ("1 hour and 30 minutes", "1h, 30m", "P0DT1H30M", "1h29m60s", "1h.5h")),
+        *((duration, typed, 604_800) for typed in ("1w", "P1W", "1 week")),
+        *((duration, typed, 0.5) for typed in ("500000us", "500000\u00b5s", "500000micros")),
+        *((rate, typed, 0.5) for typed in ("0,5", "0.5/s", "30r/m", "30 per minute", "1800 requests/hour")),
+        *((whole_days, typed, 183) for typed in ("183", "183 days", "6 months", "P6M", "0.5y")),
     ],
 )
 def test_a_number_is_read_with_its_unit(read: Callable[[object], float], typed: object, value: float) -> None:
@@ -66,7 +77,15 @@ def test_a_number_without_a_unit_has_that_of_its_setting() -> None:
         (percent, "-1%", "-1% is not a percentage"),
         (duration, "15x", "'15x' is not a time span; write it as"),
         (duration, "15m 3", "is not a time span"),
-        (duration, "1:30", "is not a time span"),
+        (duration, "1:30", "can mean 1h30m or 1m30s"),
+        (duration, "1h30", "can mean 1h30m or 1h30s"),
+        (duration, "1,500s", "can mean 1500 or 1.500"),
+        (duration, "PT", "is not a time span"),
+        (duration, "-5m", "is not a time span"),
+        (duration, "1 5m", "is not a number"),
+        (whole_days, "6M", "can mean 6min or 6months"),
+        (whole_days, "1.5 days", "is not a whole number of days"),
+        (rate, "5/apple", "is not a number"),
         (size, "much", "'much' is not a size; write it as"),
         (size, "5 apples", "is not a size"),
     ],

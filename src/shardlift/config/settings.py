@@ -17,8 +17,8 @@ from shardlift.config.environment_file import variables
 from shardlift.config.home import SYSTEM_HOME, SYSTEM_SETTINGS, default_home, home_named, warn
 from shardlift.config.reading import content_of
 from shardlift.errors import UsageError
-from shardlift.model.values import listed
-from shardlift.model.values.numbers import duration, number, size, whole_days
+from shardlift.model.values import listed, spelled
+from shardlift.model.values.numbers import duration, rate, size, whole_days
 from shardlift.model.values.paths import expanded
 
 # Settings that had another name. The old variables still work, with a warning.
@@ -40,7 +40,7 @@ _OTHER_NAMES = frozenset(
 
 # How a text becomes a value, by the end of the setting's name: the unit of a number without one.
 _UNITS: Mapping[str, Callable[[str], object]] = {
-    "_per_s": number,
+    "_per_s": rate,
     "_s": duration,
     "_days": whole_days,
     "_mib": lambda text: size(text, "mib"),
@@ -49,7 +49,7 @@ _UNITS: Mapping[str, Callable[[str], object]] = {
     "ssh_config": expanded,
     "java_homes": lambda text: ":".join(map(expanded, text.split(":"))),
     "home": home_named,
-    "notify_format": str.lower,
+    "notify_format": spelled,
 }
 
 _RECEIVERS = {

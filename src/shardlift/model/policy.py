@@ -6,11 +6,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime, time, timedelta, tzinfo
 
-from shardlift.model.values import Choice
-from shardlift.model.values.times import DAYS, hours, zone
-
-_DAYS = tuple(day[:3] for day in DAYS)
-_MIDNIGHT_MIN = 24 * 60
+from shardlift.model.values import Choice, WrongValueError
+from shardlift.model.values.days import DAYS
+from shardlift.model.values.times import DAY_MIN, Hours, hours
+from shardlift.model.values.zones import zone
 
 
 class OnBreach(Choice):
@@ -66,12 +65,18 @@ class Window:
     @classmethod
     def parse(cls, text: str) -> Window:
         """Read `mon-fri 01:00-05:00 Europe/Berlin`. Without a zone, it is in UTC. Raises WrongValueError."""
-        found = hours(text)
-        return cls(found.days, found.begin_min, found.end_min, found.zone or "UTC")
+        first, *others = cls.all_of(text)
+        if others:
+            raise WrongValueError(f"{text!r} is more than one window", "give each by itself")
+        return first
+
+    @classmethod
+    def all_of(cls, text: str) -> tuple[Window, ...]:
+        """Read a text that may need several windows, such as `fri 22:00 - mon 06:00`. Raises WrongValueError."""
+        return tuple(cls(one.days, one.begin_min, one.end_min, one.zone or "UTC") for one in hours(text))
 
     def __str__(self) -> str:
-        days = "daily" if len(self.days) == len(_DAYS) else ",".join(_DAYS[day] for day in sorted(self.days))
-        return f"{days} {_clock(self.begin_min)}-{_clock(self.end_min)} {self.zone}"
+        return str(Hours(self.days, self.begin_min, self.end_min, self.zone))
 
     def spans(self, now: datetime) -> list[tuple[datetime, datetime]]:
         """Return begin and end, in UTC, of each opening from the day before `now` until two weeks after it.
@@ -81,11 +86,11 @@ class Window:
         here = zone(self.zone)
         today = now.astimezone(here).date()
         found = []
-        for ahead in range(-1, 2 * len(_DAYS) + 1):
+        for ahead in range(-1, 2 * len(DAYS) + 1):
             day = today + timedelta(days=ahead)
             if day.weekday() in self.days:
                 midnight = datetime.combine(day, time(), here)
-                length_min = (self.end_min - self.begin_min) % _MIDNIGHT_MIN or _MIDNIGHT_MIN
+                length_min = (self.end_min - self.begin_min) % DAY_MIN or DAY_MIN
                 # Added to the wall clock's time, so that a window begins and ends by it also when it is put forward.
                 begin = midnight + timedelta(minutes=self.begin_min)
                 found.append((begin.astimezone(UTC), (begin + timedelta(minutes=length_min)).astimezone(UTC)))
@@ -134,14 +139,10 @@ def here_words(text: str, now: datetime, here: tzinfo | None = None) -> str | No
 
     None if it names a zone, or if the hours there are those of UTC.
     """
-    window = Window.parse(text)
-    if hours(text).zone:
+    window = Window.all_of(text)[0]
+    if hours(text)[0].zone:
         return None
     begin, end = min(span for span in window.spans(now) if now < span[1])
     if not begin.astimezone(here).utcoffset() and not end.astimezone(here).utcoffset():
         return None
     return f"{window} is {begin.astimezone(here):%a %H:%M} to {end.astimezone(here):%a %H:%M} here"
-
-
-def _clock(minute: int) -> str:
-    return f"{minute // 60:02}:{minute % 60:02}"

@@ -13,9 +13,11 @@ import typer
 from shardlift.cli.connection.session import session_of
 from shardlift.cli.display.output import say
 from shardlift.cli.options.completion import cluster_names
-from shardlift.errors import UsageError
+from shardlift.errors import UsageError, wrong_value
+from shardlift.model import policy
 from shardlift.model.policy import here_words
 from shardlift.model.values import WrongValueError, listed, spelled
+from shardlift.model.values.gates import GATE_NAMES, gate_limit, gate_pairs
 
 ROLES = {"data": "ess", "cold": "ess-cold", "client": "ess-client", "master": "ess-master"}
 ClusterRef = Annotated[str, typer.Argument(help="Name or id of the cluster.", autocompletion=cluster_names)]
@@ -69,22 +71,37 @@ def types_of(text: str) -> str:
 
 
 def gates_of(words: Sequence[str]) -> dict[str, str]:
-    """Split each `NAME=VALUE`. The server checks names and values. Raises UsageError."""
+    """Split each `NAME=VALUE`, and say how other forms were understood. The server checks them. Raises UsageError."""
     named: dict[str, str] = {}
     for word in words:
-        name, equals, value = word.partition("=")
-        if not equals:
-            raise UsageError("a gate is NAME=VALUE", field="--gate", value=word, remedy="such as search_latency_ms=200")
-        if name in named:
-            raise UsageError("a gate is given twice", field="--gate", value=word, remedy="give each name once")
-        named[name] = value
+        try:
+            pairs = gate_pairs(word)
+        except WrongValueError as error:
+            raise wrong_value(error, "--gate", word) from None
+        for name, value in pairs:
+            if name in named:
+                raise UsageError(
+                    f"the gate {name} is given twice", field="--gate", value=word, remedy="give each name once"
+                )
+            named[name] = value
+        with suppress(WrongValueError):
+            plain = ", ".join(f"{name}={_plain_gate(name, value)}" for name, value in pairs)
+            if plain != word and all(name in GATE_NAMES for name, _ in pairs):
+                say(f"{'gates' if pairs[1:] else 'gate'}: {plain}")
     return named
 
 
+def _plain_gate(name: str, value: str) -> str:
+    return spelled(value) if name == "on_breach" else f"{gate_limit(name, value):.10g}"
+
+
 def windows_of(words: Sequence[str] | None) -> list[str]:
-    """Return the windows, and say which local hours those without a time zone are. The server checks them."""
+    """Return the windows, and say how they were understood, also in local hours. The server checks them."""
     for word in words or ():
         with suppress(WrongValueError):
-            if (here := here_words(word, datetime.now(UTC))) is not None:
+            plain, here = "; ".join(map(str, policy.Window.all_of(word))), here_words(word, datetime.now(UTC))
+            if plain != word and not (here or "").startswith(plain):
+                say(f"maintenance window: {plain}")
+            if here is not None:
                 say(f"without a time zone, a window is in UTC: {here}")
     return list(words or ())

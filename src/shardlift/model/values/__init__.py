@@ -6,13 +6,18 @@ It needs no more steps than the length of the text explains: any key can send 1 
 
 from __future__ import annotations
 
+import re
 from enum import StrEnum
 from typing import Self
 
 _SHORT_MAX = 256  # a window with all days in words and the longest zone has half of that
 _SHOWN = 20
-_SPACES = " \t\r\n\u00a0\u200b\ufeff"
+_SPACES = " \t\r\n\u00a0\u2009\u200b\u202f\u3000\ufeff"
 _QUOTES = "\"'`\u201c\u201d\u201e\u2018\u2019\u201a\u00ab\u00bb"
+_DASH = re.compile(
+    r" (?:to|until|till?|through|thru|bis|a|\u00e0|au) | ?[-~\u2010-\u2015\u2212\u301c] ?|(?<=[a-z]) ?\.\. ?",
+    re.IGNORECASE,
+)
 
 
 class WrongValueError(ValueError):
@@ -43,6 +48,11 @@ def short(value: object) -> str:
 def spelled(word: object) -> str:
     """Return a word in one spelling, so that `In_Place`, `in-place` and `in_place` are the same choice."""
     return tidy(word).lower().replace("_", "-")
+
+
+def dashed(value: object) -> str:
+    """Return a short text with single spaces, and `-` for all that stands between the ends of a range: `mon to fri`."""
+    return _DASH.sub("-", " ".join(short(value).split()))
 
 
 class Choice(StrEnum):

@@ -1,4 +1,4 @@
-"""Numbers with their units: `50,5`, `85%`, `1g`, `1h 30min`."""
+"""Numbers with their units: `50,5`, `85%`, `500Mi`, `1h 30min`, `PT15M`, `30/min`."""
 
 from __future__ import annotations
 
@@ -8,31 +8,66 @@ from collections.abc import Mapping
 
 from shardlift.model.values import WrongValueError, short, tidy
 
-_THOUSANDS = re.compile(r"[+-]?[1-9]\d{0,2}(,\d{3})+")
-_PLAIN = re.compile(r"[-+.,\d]+(e\d+)?")
-_PART = re.compile(r"(?<!\d)(\d+(?:[.,]\d+)?)\s*([a-z]+)\s*", re.ASCII)
-_PARTS = re.compile(f"({_PART.pattern})+", re.ASCII)
-_POWERS = ("", "k", "m", "g", "t", "p")
-_BYTES = {f"{power}{end}": 1024.0**number for number, power in enumerate(_POWERS) for end in ("", "b", "ib")}
-_BYTES |= {"byte": 1.0, "bytes": 1.0}
+_TWO_MEANINGS = re.compile(r"[+-]?[1-9]\d{0,2},\d{3}")
+_GROUPED = re.compile(r"([+-]?[1-9]\d{0,2}([,. '\u2019])\d{3}(?:\2\d{3}){0,20})(?:(?!\2)[.,](\d+))?")
+_PLAIN = re.compile(r"[-+.,\d '\u2019_]+(e[+-]?\d+)?")
+_PART = re.compile(r"([\d.,][\d., '\u2019]{0,40}) ?([a-z\u00b5\u03bc]{1,20})(?:\.(?!\d))?(?:,? and |, | )?")
+_PERCENT = re.compile(r"^%|(?:%|\uff05|per ?cent|pct|prozent)$")
+_RATE = re.compile(r"(.{1,40}?) ?(?:r|req|requests?)? ?(?:/|per) ?([a-z]{1,20})")
+_ISO_NUMBER = r"(?:(\d{1,20}(?:[.,]\d{1,20})?)"
+_ISO = re.compile(
+    rf"p{_ISO_NUMBER}y)?{_ISO_NUMBER}m)?{_ISO_NUMBER}w)?{_ISO_NUMBER}d)?"
+    rf"(?:t{_ISO_NUMBER}h)?{_ISO_NUMBER}m)?{_ISO_NUMBER}s)?)?"
+)
+_ISO_UNITS = ("y", "month", "w", "d", "h", "m", "s")
+_STOPWATCH = re.compile(r"(\d{1,4}):([0-5]\d)(?::([0-5]\d))?")
+_BARE_END = re.compile(r"(\d{1,4}) ?h ?([0-5]?\d)")
+
+_POWERS = (
+    ("k", "kilo", "kibi"),
+    ("m", "mega", "mebi"),
+    ("g", "giga", "gibi"),
+    ("t", "tera", "tebi"),
+    ("p", "peta", "pebi"),
+)
+_BYTES = dict.fromkeys(("b", "byte", "bytes"), 1.0) | {
+    name: 1024.0**power
+    for power, (letter, *words) in enumerate(_POWERS, 1)
+    for name in (
+        *(letter + end for end in ("", "b", "i", "ib", "o", "io")),  # `o` for the French octet
+        *(word + end for word in (letter, *words) for end in ("byte", "bytes")),
+    )
+}
+_DAY_S = 86_400.0
+_YEAR_S = 365.25 * _DAY_S  # as in systemd.time(7)
 _SECONDS = {
-    **dict.fromkeys(("ms", "msec", "millisecond", "milliseconds"), 0.001),
+    **dict.fromkeys(("ns", "nsec", "nanos"), 1e-9),
+    **dict.fromkeys(("us", "\u00b5s", "\u03bcs", "usec", "micros", "microsecond", "microseconds"), 1e-6),
+    **dict.fromkeys(("ms", "msec", "millis", "millisecond", "milliseconds"), 0.001),
     **dict.fromkeys(("s", "sec", "secs", "second", "seconds"), 1.0),
-    **dict.fromkeys(("m", "min", "mins", "minute", "minutes"), 60.0),
+    **dict.fromkeys(("m", "mn", "min", "mins", "minute", "minutes"), 60.0),
     **dict.fromkeys(("h", "hr", "hrs", "hour", "hours"), 3600.0),
-    **dict.fromkeys(("d", "day", "days"), 86_400.0),
+    **dict.fromkeys(("d", "day", "days"), _DAY_S),
+    **dict.fromkeys(("w", "wk", "week", "weeks"), 7 * _DAY_S),
+    **dict.fromkeys(("mo", "month", "months"), _YEAR_S / 12),
+    **dict.fromkeys(("y", "yr", "year", "years"), _YEAR_S),
 }
 
 
 def number(value: object) -> float:
-    """Return a number. A comma is a decimal one: `50,5`. Raises WrongValueError, also for `1,000`."""
-    text = short(value)
-    if _THOUSANDS.fullmatch(text):
+    """Return a number: `50,5`, `10 000`, `1,000,000`. Raises WrongValueError, also for `1,500`."""
+    text = " ".join(short(value).split())
+    if _TWO_MEANINGS.fullmatch(text):
         raise WrongValueError(
-            f"{text} can mean {text.replace(',', '')} or {text.replace(',', '.', 1)}", "write it without a comma"
+            f"{text} can mean {text.replace(',', '')} or {text.replace(',', '.')}", "write it without a comma"
         )
+    grouped = _GROUPED.fullmatch(text)
+    if grouped and (grouped[2] != "." or grouped[3] or text.count(".") > 1):  # 1.500 is one and a half
+        digits = f"{grouped[1].replace(grouped[2], '')}.{grouped[3] or 0}"
+    else:
+        digits = text.replace(",", ".")
     try:
-        found = math.nan if isinstance(value, bool) else float(text.replace(",", "."))
+        found = math.nan if isinstance(value, bool) else float(digits)
     except ValueError:
         found = math.nan
     if not math.isfinite(found):
@@ -43,7 +78,7 @@ def number(value: object) -> float:
 def percent(value: object) -> float:
     """Return a percentage: `85`, `85%`, `85 percent`. Raises WrongValueError, also for `0.85` without a sign."""
     text = short(value).lower()
-    digits = re.sub(r"(%|percent)$", "", text)
+    digits = _PERCENT.sub("", text, count=1)
     found = number(digits)
     if digits == text and 1 <= found * 100 < 100:  # noqa: PLR2004  (a share, as the engines' settings take it)
         raise WrongValueError(
@@ -54,33 +89,69 @@ def percent(value: object) -> float:
     return found
 
 
+def rate(value: object) -> float:
+    """Return how often something happens in a second: `5`, `5/s`, `30r/m`, `30 per minute`. Raises WrongValueError."""
+    found = _RATE.fullmatch(_words(value))
+    return number(found[1]) / _SECONDS[found[2]] if found and found[2] in _SECONDS else number(value)
+
+
 def size(value: object, unit: str = "b") -> int:
     """Return a size in `unit`, rounded down. A number without a unit is in `unit`. All units are powers of 1024.
 
     Raises WrongValueError.
     """
-    return int(_sum(value, _BYTES, unit, "a size", "50GiB, 512m or 0"))
+    found = _sum(_words(value), _BYTES, unit)
+    if found is None:
+        raise WrongValueError(f"{tidy(value)!r} is not a size", "write it as 50GiB, 512m or 0")
+    return int(found)
 
 
 def duration(value: object, unit: str = "s") -> float:
     """Return a time span in `unit`. A number without a unit is in `unit`. Raises WrongValueError."""
-    return _sum(value, _SECONDS, unit, "a time span", "90s, 15m, 1h30m or 2 days")
+    text = _words(value)
+    if (iso := _ISO.fullmatch(text)) and any(iso.groups()):
+        counts = zip(iso.groups(), _ISO_UNITS, strict=True)
+        return sum(float(count.replace(",", ".")) * _SECONDS[name] for count, name in counts if count) / _SECONDS[unit]
+    if watch := _STOPWATCH.fullmatch(text):
+        if not watch[3]:
+            raise _two(value, f"{int(watch[1])}h{watch[2]}m", f"{int(watch[1])}m{watch[2]}s")
+        text = "{}h{}m{}s".format(*watch.groups())
+    if bare := _BARE_END.fullmatch(text):  # systemd reads seconds
+        raise _two(value, f"{bare[1]}h{bare[2]}m", f"{bare[1]}h{bare[2]}s")
+    found = _sum(text, _SECONDS, unit)
+    if found is None:
+        raise WrongValueError(f"{tidy(value)!r} is not a time span", "write it as 90s, 15m, 1h30m or 2 days")
+    return found
+
+
+def lifetime(value: object, unit: str = "s") -> float:
+    """Return for how long something is kept, as `duration` does. Here `6M` may be months, as it is for systemd."""
+    if found := re.fullmatch(r"([\d.,]+) ?M", short(value)):
+        raise _two(value, f"{found[1]}min", f"{found[1]}months")
+    return duration(value, unit)
 
 
 def whole_days(value: object) -> int:
-    """Return a time span in days. Raises WrongValueError."""
-    days = duration(value, "d")
-    if days != int(days):
+    """Return a lifetime in days. Months and years are rounded up. Raises WrongValueError."""
+    days = lifetime(value, "d")
+    if days != int(days) and not re.search(r"mo|(?<!a)y|^p\d{1,9}m", _words(value)):
         raise WrongValueError(f"{tidy(value)!r} is not a whole number of days", "write it as 30 or 30d")
-    return int(days)
+    return math.ceil(days)
 
 
-def _sum(value: object, units: Mapping[str, float], unit: str, what: str, examples: str) -> float:
-    """Add up the parts of a text such as `1h 30m`."""
-    text = short(value).lower()
+def _two(value: object, one: str, other: str) -> WrongValueError:
+    return WrongValueError(f"{tidy(value)!r} can mean {one} or {other}", "write the one that you mean")
+
+
+def _words(value: object) -> str:
+    return " ".join(short(value).lower().split())
+
+
+def _sum(text: str, units: Mapping[str, float], unit: str) -> float | None:
+    """Add up the parts of a text such as `1h 30m`. None if it has something else."""
     if _PLAIN.fullmatch(text):
         return number(text)
     parts = _PART.findall(text)
-    if not _PARTS.fullmatch(text) or any(name not in units for _, name in parts):
-        raise WrongValueError(f"{tidy(value)!r} is not {what}", f"write it as {examples}")
+    if not parts or _PART.sub("", text) or any(name not in units for _, name in parts):
+        return None
     return sum(number(count) * units[name] for count, name in parts) / units[unit]

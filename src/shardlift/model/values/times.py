@@ -1,33 +1,42 @@
-"""Days, times of the day and time zones: `Fri, Sat 10pm-4am europe/berlin`."""
+"""Hours of the week: `Fri, Sat 10pm-4am europe/berlin`, `22h30-4h`, `Sat 22:00 - Mon 06:00`, `T22:00Z/PT6H`."""
 
 from __future__ import annotations
 
 import re
 from dataclasses import dataclass
-from datetime import UTC, timedelta, timezone, tzinfo
-from functools import cache
-from zoneinfo import ZoneInfo, available_timezones
 
-from shardlift.model.values import WrongValueError, short, tidy
+from shardlift.model.values import WrongValueError, dashed, short
+from shardlift.model.values.days import DAYS, EVERY_DAY, days, is_of_days
+from shardlift.model.values.numbers import duration
+from shardlift.model.values.zones import zone_name
 
-DAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
-_SHORTEST = 3
-_MIDNIGHT_MIN = 24 * 60
+DAY_MIN = 24 * 60
+_WEEK_MIN = len(DAYS) * DAY_MIN
+_HOUR_MIN = 60
 _NOON_H = 12
-_EAST_MAX_H, _WEST_MAX_H = 14, 12
-_EVERY = frozenset(range(len(DAYS)))
-_GROUPS = {
-    **dict.fromkeys(("daily", "day", "everyday", "nightly", "night", "always"), _EVERY),
-    **dict.fromkeys(("weekday", "weekdays", "workday", "workdays"), frozenset(range(5))),
-    **dict.fromkeys(("weekend", "weekends"), frozenset({5, 6})),
-}
 _EXAMPLE = '"mon-fri 01:00-05:00 Europe/Berlin"'
 
-_DASH = re.compile(r"(?<!\s)\s+(?:to|until|through)\s+|(?:(?<!\s)\s+)?[-\u2010-\u2015\u2212]\s*", re.IGNORECASE)
-_FILLER = re.compile(r"\b(?:every|each|on|from|and)\b|[\s,;&+]+", re.IGNORECASE)
-_TIME = r"(\d{1,2})(?:[:.]?(\d{2}))?\s*([ap]m)?"
-_TIMES = re.compile(rf"(?<![\w:.-]){_TIME}-{_TIME}(?![\w:.])", re.IGNORECASE | re.ASCII)
-_OFFSET = re.compile(r"(?:UTC|GMT|Z)?(?:([+-])(\d{1,2})(?::?([0-5]\d))?)?", re.IGNORECASE | re.ASCII)
+_TIME = (
+    r"(?:(?:12 ?)?(noon|midday|midnight)"
+    r"|(t)?(\d{1,2})(?:([:.hu])?(\d{2})(?::(\d{2}))?)?"
+    r"(?: ?(?:([ap])\.? ?m\.?|(h|u|hrs)|uhr|uur|o'clock))?)"
+)
+_ONE_TIME = re.compile(_TIME, re.IGNORECASE | re.ASCII)
+_TIMES = re.compile(
+    rf"(?<![\w:.-])(?P<begin>{_TIME})(?: ?(?P<zone>z|[a-z]{{3,4}}|\+\d\d:?\d\d))?"
+    rf"(?:(?:-(?:(?P<day>[^\d ,-]{{2,10}}),? )?|(?<=:\d\d)\.\.| ?/ ?(?=t?\d\d:))(?P<end>{_TIME})(?=z\b|[^\w:.]|\.?$)"
+    r"|(?:/(?=p)| for )(?P<span>p[\d.,wdthms]{2,20}|(?: ?[\d.,]{1,6} ?(?:h|m|d)[a-z]{0,6}){1,3})(?!\w))",
+    re.IGNORECASE | re.ASCII,
+)
+_REWRITTEN = (
+    (re.compile(r"\b(?:all|whole) day\b", re.IGNORECASE), "00:00-24:00"),
+    (re.compile(r"\bbetween (.{1,20}) and ", re.IGNORECASE), r"\1-"),
+    (re.compile(r"(?<=[a-z]{3}):(?=\d\d:)", re.IGNORECASE), " "),  # sat:22:00-sun:04:00, as AWS has it
+)
+_EVERY_DATE = "*-*-*"  # of systemd
+_DATE = re.compile(r"\b20\d\d-[01]\d-[0-3]\d(?![\d:])|\b\d{1,2}[./]\d{1,2}[./]\d{4}\b")
+_CRON = re.compile(r"([\d*,/-]+) ([\d*,/-]+) ([\d*?,/-]+) ([\w*,/-]+) ([\w*?,/-]+)(?: (\S+))?")
+_CRON_HOURS = re.compile(r"(\d{1,2})(?:-(\d{1,2}))?")
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,116 +48,167 @@ class Hours:
     end_min: int
     zone: str
 
+    def __str__(self) -> str:
+        on = "daily" if self.days == EVERY_DAY else ",".join(DAYS[day][:3] for day in sorted(self.days))
+        return f"{on} {_clock(self.begin_min)}-{_clock(self.end_min)} {self.zone}".rstrip()
 
-def hours(text: str) -> Hours:
-    """Return the hours of a text: days (else every day), times, and a time zone. Raises WrongValueError."""
-    plain = _DASH.sub("-", short(text))
+
+@dataclass(frozen=True, slots=True)
+class _Time:
+    """`sure`: it shows by itself which half of the day it is in. `by_24`: it shows that for the other time too."""
+
+    minute: int
+    sure: bool = True
+    by_24: bool = False
+    whole: bool = False  # as 10:00
+
+    @property
+    def meanings(self) -> tuple[int, ...]:
+        return (self.minute,) if self.sure else (self.minute, (self.minute + DAY_MIN // 2) % DAY_MIN)
+
+
+def hours(text: str) -> tuple[Hours, ...]:
+    """Return the hours of a text: days (else every day), times, and a time zone. Raises WrongValueError.
+
+    There are several if semicolons separate them, or if they last longer than a day.
+    """
+    parts = short(text).split(";")
+    several = all(re.search(r"\d|all day", part) for part in parts)
+    return tuple(one for part in (dict.fromkeys(parts) if several else [text]) for one in _hours(short(part)))
+
+
+def _hours(text: str) -> tuple[Hours, ...]:
+    if _DATE.search(text):
+        raise WrongValueError(f"{text!r} names a date, and a window returns every week", f"write it as {_EXAMPLE}")
+    plain = dashed(_from_cron(" ".join(text.split())).replace(_EVERY_DATE, ""))
+    for pattern, instead in _REWRITTEN:
+        plain = pattern.sub(instead, plain)
     found = _TIMES.search(plain)
-    if found is None and re.search(r"\d[^-\d]*-[a-z]", plain, re.IGNORECASE):
-        raise WrongValueError(
-            f"{tidy(text)!r} names a day for its end, and a window has at most 24 hours",
-            'name only the days on which it begins: "fri 22:00-04:00"',
-        )
     if found is None:
-        raise WrongValueError(f"{tidy(text)!r} does not say from when until when", f"write it as {_EXAMPLE}")
-    before, after = plain[: found.start()], plain[found.end() :].strip(" ()")
-    if not before and after and _are_days(after.split()[0]):
-        before, _, after = after.partition(" ")
-    begin, end = _clock(found)
-    return Hours(days(before), begin % _MIDNIGHT_MIN, end, zone_name(after) if after else "")
-
-
-def days(text: str) -> frozenset[int]:
-    """Return the days of `Fri, Sat`, `fri-mon` or `weekdays`; every day for an empty text. Raises WrongValueError."""
-    parts = filter(None, _FILLER.split(_DASH.sub("-", short(text)).lower()))
-    return frozenset(day for part in parts for day in _GROUPS.get(part) or _range(part)) or _EVERY
-
-
-def zone(name: str) -> tzinfo:
-    """Return the time zone of `Europe/Berlin`, `berlin`, `UTC`, `GMT+2` or `+0200`. Raises WrongValueError."""
-    word = re.sub(r"(?:(?<!\s)\s+)?([+/-])\s*", r"\1", short(name)).replace(" ", "_")
-    offset = _OFFSET.fullmatch(word)
-    if word and offset is not None:
-        ahead = timedelta(hours=int(offset[2] or 0), minutes=int(offset[3] or 0))
-        if ahead <= timedelta(hours=_WEST_MAX_H if offset[1] == "-" else _EAST_MAX_H):
-            return timezone(-ahead if offset[1] == "-" else ahead) if ahead else UTC
-    try:
-        return ZoneInfo(word)
-    except (OSError, ValueError, LookupError):  # an unknown name, a folder's name, or one that leads out of the folder
-        known = _zones().get(word.lower(), ())
-    if len(known) == 1:
-        return ZoneInfo(known[0])
-    raise WrongValueError(
-        f"{tidy(name)!r} is no time zone", f"write {known[0] if known else 'Europe/Berlin or +02:00'}"
-    )
-
-
-def zone_name(name: str) -> str:
-    """Return the name in the one form that `Window` keeps: `Europe/Berlin`, `UTC` or `+02:00`."""
-    found = zone(name)
-    return found.key if isinstance(found, ZoneInfo) else str(found).removeprefix("UTC") or "UTC"
-
-
-@cache
-def _zones() -> dict[str, tuple[str, ...]]:
-    """Return the names of all time zones, by the whole name in lower case, and by that of the city."""
-    found: dict[str, tuple[str, ...]] = {}
-    for name in sorted(available_timezones()):
-        city = name.lower().rpartition("/")[2]
-        found[city] = (*found.get(city, ()), name)
-    return found | {name.lower(): (name,) for name in available_timezones()}
-
-
-def _range(part: str) -> frozenset[int]:
-    """Return the days of `fri`, or of `fri-mon`, which goes over the end of the week."""
-    named = [_day(name) for name in part.split("-")]
-    found = frozenset((named[0] + step) % len(DAYS) for step in range((named[-1] - named[0]) % len(DAYS) + 1))
-    if named[2:] and found != {*named}:  # `fri-sat-sun` has only one meaning
-        words = [DAYS[day][:_SHORTEST] for day in named]
+        only_days = plain and not re.search(r"\d", plain) and all(map(is_of_days, plain.split()))
         raise WrongValueError(
-            f"{part!r} can be a list of days or a range", f"write {','.join(words)} or {words[0]}-{words[-1]}"
+            f"{text!r} does not say from when until when",
+            f'write "{plain} all day", or "{plain} 01:00-05:00"' if only_days else f"write it as {_EXAMPLE}",
         )
-    return found
+    before, after = plain[: found.start()], plain[found.end() :].strip(" (),.").split()
+    if not before:
+        count = next((at for at, word in enumerate(after) if word[0] in "+-" or not is_of_days(word)), len(after))
+        before, after = " ".join(after[:count]), after[count:]
+    zone = _zone(found["zone"], " ".join(after).strip("()"))
+    on = days(before)
+    if found["span"]:
+        return _lasting(on, _times(found["begin"], found["begin"])[0] % DAY_MIN, _span_min(found["span"]), zone)
+    begin, end = _times(found["begin"], found["end"])
+    if found["day"]:
+        return _until_day(text, Hours(on, begin, end, zone), days(found["day"]))
+    of_night = "midnight" in found["begin"].lower() or ("night" in before.lower() and begin < DAY_MIN // 2)
+    if of_night and on != EVERY_DAY and end != DAY_MIN:
+        first, second = (Hours(_later(on, ahead), begin, end, zone) for ahead in (0, 1))
+        raise WrongValueError(
+            f"{text!r} can be the night before that day or the night after it",
+            f'write "{first}" or "{second}"',
+        )
+    return (Hours(on, begin % DAY_MIN, end, zone),)
 
 
-def _are_days(word: str) -> bool:
-    try:
-        return bool(days(word.partition("-")[0] or word))
-    except WrongValueError:
-        return False
+def _from_cron(text: str) -> str:
+    """Return the hours in which a line of cron matches each minute: `* 1-4 * * 1-5`. Other texts stay."""
+    found = _CRON.fullmatch(text)
+    if found is None or not {"*", "?"} & {*found.groups()}:
+        return text
+    minute, hour, *dates, weekdays, zone = found.groups()
+    span = _CRON_HOURS.fullmatch("0-23" if hour == "*" else hour)
+    if minute not in {"*", "0-59"} or span is None or {*dates} - {"*"} or "/" in weekdays:
+        raise WrongValueError(
+            f"{text!r} is a line of cron, which names moments and not from when until when", f"write it as {_EXAMPLE}"
+        )
+    named = re.sub(r"\b[0-7]\b", lambda day: DAYS[int(day[0]) - 1], re.sub(r"\b0-7\b", "*", weekdays))
+    return f"{named} {int(span[1]):02}:00-{int(span[2] or span[1]) + 1:02}:00 {zone or ''}"
 
 
-def _day(name: str) -> int:
-    word = name.rstrip(".").removesuffix("s")  # fridays, thurs
-    for number, day in enumerate(DAYS):
-        if len(word) >= _SHORTEST and day.startswith(word):
-            return number
-    raise WrongValueError(f"{name!r} is not a day", "write days as mon-fri, sat,sun, weekdays or weekend")
+def _zone(of_begin: str | None, of_end: str) -> str:
+    names = sorted({zone_name(name) for name in (of_begin, of_end) if name})
+    if names[1:]:
+        raise WrongValueError(f"it names two time zones, {' and '.join(names)}", "name one, at the end")
+    return names[0] if names else ""
 
 
-def _clock(found: re.Match[str]) -> tuple[int, int]:
+def _span_min(text: str) -> int:
+    minutes = duration(text, "m")
+    if not 0 < minutes <= _WEEK_MIN or minutes != int(minutes):
+        raise WrongValueError(f"a window cannot last {text.strip()}", "give whole minutes, and at most a week")
+    return int(minutes)
+
+
+def _until_day(text: str, typed: Hours, last: frozenset[int]) -> tuple[Hours, ...]:
+    on, begin, end, zone = typed.days, typed.begin_min, typed.end_min, typed.zone
+    if len(on) != 1 or len(last) != 1:
+        raise WrongValueError(
+            f"{text!r} names a day for its end, but not one day for its begin and one for its end",
+            'write "fri 22:00 - mon 06:00", or only the days on which it begins: "mon-fri 22:00-04:00"',
+        )
+    length_min = ((min(last) - min(on)) * DAY_MIN + end - begin) % _WEEK_MIN or _WEEK_MIN
+    if on == last and end <= begin:
+        raise WrongValueError(
+            f"{text!r} can end on the next day or in the next week",
+            'write "sat 22:00 - sun 04:00", with the day of its end',
+        )
+    return _lasting(_later(on, begin // DAY_MIN), begin % DAY_MIN, length_min, zone)
+
+
+def _lasting(on: frozenset[int], begin: int, length_min: int, zone: str) -> tuple[Hours, ...]:
+    """Return one window for up to 24 hours. Longer ones are the first day, the whole days, and the last day."""
+    ahead, end = divmod(begin + length_min, DAY_MIN)
+    if length_min <= DAY_MIN:
+        return (Hours(on, begin, end or DAY_MIN, zone),)
+    parts = (
+        Hours(on if begin else frozenset(), begin, DAY_MIN, zone),
+        Hours(_later(on, *range(1 if begin else 0, ahead)), 0, DAY_MIN, zone),
+        Hours(_later(on, ahead) if end else frozenset(), 0, end, zone),
+    )
+    return tuple(part for part in parts if part.days)
+
+
+def _later(on: frozenset[int], *steps: int) -> frozenset[int]:
+    return frozenset((day + step) % len(DAYS) for day in on for step in steps)
+
+
+def _clock(minute: int) -> str:
+    return f"{minute // _HOUR_MIN:02}:{minute % _HOUR_MIN:02}"
+
+
+def _times(first: str, last: str) -> tuple[int, int]:
     """Return begin and end in minutes of the day.
 
-    `1-5` can be a night or an afternoon. Only `am`, `pm`, a leading zero or an hour above twelve shows what it is.
+    `1-5` can be a night or an afternoon. Only `am`, `pm`, a leading zero, an hour above twelve or a form that only the
+    clock of 24 hours has shows what it is.
     """
-    times = (found.group(1, 2, 3), found.group(4, 5, 6))
-    sure = [bool(half) or hour.startswith("0") or int(hour) > _NOON_H for hour, _, half in times]
-    by_24 = any(known and not half for known, (_, _, half) in zip(sure, times, strict=True))
-    whole = all(minute and len(hour) == len("10") and not half for hour, minute, half in times)
-    if not (all(sure) or by_24 or whole):
-        raise WrongValueError(
-            f"{found[0]} can be in the morning or in the evening", "write it as 09:00-17:00, or as 9am-5pm"
-        )
-    begin, end = (_minute(hour, minute or "00", half) for hour, minute, half in times)
-    return begin, end
+    begin, end = _time(first, midnight=0), _time(last, midnight=DAY_MIN)
+    if (begin.sure and end.sure) or begin.by_24 or end.by_24 or (begin.whole and end.whole):
+        return begin.minute, end.minute
+    if first == last:
+        typed, both = first, [_clock(one) for one in begin.meanings]
+    else:
+        pairs = [(one, other) for one in begin.meanings for other in end.meanings]
+        pairs.sort(key=lambda pair: (pair[1] - pair[0]) % DAY_MIN or DAY_MIN)
+        typed, both = f"{first}-{last}", [f"{_clock(one)}-{_clock(other)}" for one, other in pairs[:2]]
+    raise WrongValueError(f"{typed} can be in the morning or in the evening", f"write {' or '.join(both)}")
 
 
-def _minute(hour: str, minute: str, half: str | None) -> int:
-    at = int(hour) * 60 + int(minute)
-    right = int(minute) < 60 and at <= _MIDNIGHT_MIN  # noqa: PLR2004  (minutes in an hour)
+def _time(text: str, *, midnight: int) -> _Time:
+    found = _ONE_TIME.fullmatch(text.lower())
+    assert found is not None, "it is a part of _TIMES"
+    word, iso, hour, between, minute, second, half, behind = found.groups()
+    if word:
+        return _Time(midnight if word == "midnight" else DAY_MIN // 2)
+    if second not in {None, "00", "59" if midnight else "00"}:
+        raise WrongValueError(f"{text} has seconds, and a window has whole minutes", "write times as 22:00-04:00")
+    hour_h, rest_min = int(hour), int(minute or 0)
+    right = rest_min < _HOUR_MIN and (1 <= hour_h <= _NOON_H or not half)
     if half:
-        right = right and 1 <= int(hour) <= _NOON_H
-        at = (int(hour) % _NOON_H + (_NOON_H if half.lower() == "pm" else 0)) * 60 + int(minute)
-    if not right:
-        raise WrongValueError(f"{hour}:{minute}{half or ''} is not a time of the day", "write times as 22:00-04:00")
-    return at
+        hour_h = hour_h % _NOON_H + (_NOON_H if half == "p" else 0)
+    at = hour_h * _HOUR_MIN + rest_min + (second == "59")  # 23:59:59 is the end of the day
+    if not right or at > DAY_MIN:
+        raise WrongValueError(f"{text} is not a time of the day", "write times as 22:00-04:00")
+    by_24 = not half and bool(hour.startswith("0") or hour_h > _NOON_H or iso or behind or between in {"h", "u"})
+    return _Time(at, by_24 or bool(half), by_24, bool(minute) and len(hour) == len("10") and not half)

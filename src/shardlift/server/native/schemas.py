@@ -30,6 +30,7 @@ from shardlift.model import (
 )
 from shardlift.model.requests import NodeState
 from shardlift.model.values import WrongValueError, short
+from shardlift.model.values.gates import gate_name
 from shardlift.model.values.releases import release
 from shardlift.planning.estimates.eta import eta
 from shardlift.releases.dates import released
@@ -96,7 +97,7 @@ def _read_gates(value: object) -> object:
     if not isinstance(value, dict) or not value:
         return value
     gates = policy_of(False, value, ()).gates
-    return {name: getattr(gates, name) for name in value}
+    return {name: getattr(gates, name) for name in map(gate_name, value)}
 
 
 class GatesBody(BaseModel):

@@ -10,23 +10,20 @@ from shardlift.errors import UsageError, wrong_value
 from shardlift.model import Gates, OnBreach, Policy, Window
 from shardlift.model.requests import PolicyChange
 from shardlift.model.values import WrongValueError
-from shardlift.model.values.numbers import duration, number, percent
+from shardlift.model.values.gates import GATE_NAMES, LIMITS, gate_limit, gate_name
+from shardlift.model.values.names import did_you_mean
 
-_LIMITS = ("search_latency_ms", "write_latency_ms", "rejections", "heap_percent", "disk_percent")
-_GATE_WORDS = (*_LIMITS, "on_breach", "wait_timeout_s")
 _WINDOWS_MAX = 50
 _WAIT_S = Gates().wait_timeout_s
 
 
 def policy_of(canary: bool, gates: Mapping[str, object], windows: Sequence[str]) -> Policy:
     """Make a policy from JSON values. Raises UsageError that names the field and its value."""
-    if len(windows) > _WINDOWS_MAX:
-        raise UsageError(
-            f"at most {_WINDOWS_MAX} windows", field="window", value=len(windows), remedy="join some of them"
-        )
-    return Policy(
-        canary=canary, gates=_gates(gates) if gates else None, windows=tuple(_window(text) for text in windows)
-    )
+    read = tuple(window for text in windows[: _WINDOWS_MAX + 1] for window in _windows(text))
+    if len(read) > _WINDOWS_MAX:
+        count = max(len(read), len(windows))
+        raise UsageError(f"at most {_WINDOWS_MAX} windows", field="window", value=count, remedy="join some of them")
+    return Policy(canary=canary, gates=_gates(gates) if gates else None, windows=read)
 
 
 def changed_policy(before: Policy, change: PolicyChange) -> Policy:
@@ -37,23 +34,29 @@ def changed_policy(before: Policy, change: PolicyChange) -> Policy:
     return after if change.windows is None else replace(after, windows=asked.windows)
 
 
-def _window(text: str) -> Window:
+def _windows(text: str) -> tuple[Window, ...]:
     try:
-        return Window.parse(text)
+        return Window.all_of(text)
     except WrongValueError as error:
         raise UsageError(
             f"this is not a maintenance window: {error.problem}", field="window", value=text, remedy=error.remedy
         ) from None
 
 
-def _gates(named: Mapping[str, object]) -> Gates:
-    for name in named:
-        if name not in _GATE_WORDS:
-            raise UsageError(f"no gate {name!r}", field="gate", value=name, remedy=_gate_remedy())
+def _gates(typed: Mapping[str, object]) -> Gates:
+    named: dict[str, object] = {}
+    for word, value in typed.items():
+        name = gate_name(word)
+        if name not in GATE_NAMES:
+            remedy = f"{did_you_mean(name, GATE_NAMES)}choose from: {', '.join(GATE_NAMES)}"
+            raise UsageError(f"no gate {name!r}", field="gate", value=name, remedy=remedy)
+        if name in named:
+            raise UsageError(f"the gate {name} is given twice", field="gate", value=word, remedy="give each name once")
+        named[name] = value
     numbers = {name: _number(name, value) for name, value in named.items() if name != "on_breach"}
-    if not numbers.keys() & {*_LIMITS}:
+    if not numbers.keys() & {*LIMITS}:
         raise UsageError(
-            "no gate has a limit", field="gate", value=", ".join(named), remedy=f"set one of: {', '.join(_LIMITS)}"
+            "no gate has a limit", field="gate", value=", ".join(named), remedy=f"set one of: {', '.join(LIMITS)}"
         )
     rejections = numbers.get("rejections")
     return Gates(
@@ -70,9 +73,7 @@ def _gates(named: Mapping[str, object]) -> Gates:
 def _number(name: str, value: object) -> float:
     """Read a limit in the unit that its name has."""
     try:
-        if name.endswith("_percent"):
-            return percent(value)
-        limit = number(value) if name == "rejections" else duration(value, name.rpartition("_")[2])
+        limit = gate_limit(name, value)
     except WrongValueError as error:
         raise wrong_value(error, name, value) from None
     if limit < 0 or (name == "rejections" and limit != math.floor(limit)):
@@ -91,7 +92,3 @@ def _on_breach(value: object) -> OnBreach:
             value=value,
             remedy=f"choose one of: {', '.join(OnBreach)}",
         ) from None
-
-
-def _gate_remedy() -> str:
-    return f"choose from: {', '.join(_GATE_WORDS)}"

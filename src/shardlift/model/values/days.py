@@ -1,0 +1,74 @@
+"""Days of the week: `Fri, Sat`, `Mon..Fri`, `weekdays`, `daily except sunday`."""
+
+from __future__ import annotations
+
+import re
+
+from shardlift.model.values import WrongValueError, dashed
+
+DAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
+EVERY_DAY = frozenset(range(len(DAYS)))
+_SHORTEST = 2
+# Only whole words, because `di` is Tuesday in German and Sunday in French.
+_FOREIGN = {
+    word.removesuffix("s"): day
+    for words in (
+        "montag dienstag mittwoch donnerstag freitag samstag sonntag",
+        "lundi mardi mercredi jeudi vendredi samedi dimanche",
+        "lunes martes miércoles jueves viernes sábado domingo",
+    )
+    for day, word in enumerate(words.split())
+}
+# These add nothing to days that have names: `friday night`, `daily mon-fri`.
+_ANY = frozenset({"daily", "day", "days", "everyday", "nightly", "night", "nights", "always", "täglich", "*"})
+_GROUPS = {
+    **dict.fromkeys(("weekday", "weekdays", "workday", "workdays"), frozenset(range(5))),
+    **dict.fromkeys(("weekend", "weekends"), frozenset({5, 6})),
+}
+_WEEKDAYS = re.compile(r"\b(?:work|working|business|week) days?\b")
+_FILLER = re.compile(r"\b(?:every|each|on|at|from|and|or|von|und|de|du|et|y)\b|[ ,;:&+/|]")
+_EXCEPT = re.compile(r"\b(?:except|but not)\b")
+
+
+def days(text: str) -> frozenset[int]:
+    """Return the days of `Fri, Sat`, `fri-mon` or `weekdays`; every day for an empty text. Raises WrongValueError."""
+    taken, *left_out = _EXCEPT.split(_WEEKDAYS.sub("weekdays", dashed(text).lower()), maxsplit=1)
+    found = _named(taken).difference(*map(_named, left_out))
+    if not found:
+        raise WrongValueError(f"{text.strip()!r} leaves no day", "write days as mon-fri, sat,sun, weekdays or weekend")
+    return found
+
+
+def is_of_days(word: str) -> bool:
+    """Return whether a word belongs to a text about days, and not to a time zone behind it."""
+    first = next(filter(None, _FILLER.split(dashed(word).lower())), "").partition("-")[0]
+    return first in {"", "except", *_ANY, *_GROUPS} or _day(first) is not None
+
+
+def _named(text: str) -> frozenset[int]:
+    parts = [part for part in dict.fromkeys(_FILLER.split(text)) if part and part not in _ANY]
+    return frozenset(day for part in parts for day in _GROUPS.get(part) or _range(part)) or EVERY_DAY
+
+
+def _range(part: str) -> frozenset[int]:
+    """Return the days of `fri`, or of `fri-mon`, which goes over the end of the week."""
+    named = []
+    for name in part.split("-"):
+        if (day := _day(name)) is None:
+            raise WrongValueError(
+                f"{name or part!r} is not a day", "write days as mon-fri, sat,sun, weekdays or weekend"
+            )
+        named.append(day)
+    found = frozenset((named[0] + step) % len(DAYS) for step in range((named[-1] - named[0]) % len(DAYS) + 1))
+    if named[2:] and found != {*named}:  # `fri-sat-sun` has only one meaning
+        words = [DAYS[day][:3] for day in named]
+        raise WrongValueError(
+            f"{part!r} can be a list of days or a range", f"write {','.join(words)} or {words[0]}-{words[-1]}"
+        )
+    return found
+
+
+def _day(name: str) -> int | None:
+    word = name.rstrip(".").removesuffix("s")  # fridays, thurs
+    english = (number for number, day in enumerate(DAYS) if len(word) >= _SHORTEST and day.startswith(word))
+    return next(english, _FOREIGN.get(word))

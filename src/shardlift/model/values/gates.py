@@ -1,0 +1,36 @@
+"""Gates, as people write them: `heap_percent=85`, `Heap-Percent: 85 %, search_latency <= 0.2s`."""
+
+from __future__ import annotations
+
+import re
+
+from shardlift.model.values import WrongValueError, short, spelled
+from shardlift.model.values.numbers import duration, number, percent
+
+LIMITS = ("search_latency_ms", "write_latency_ms", "rejections", "heap_percent", "disk_percent")
+GATE_NAMES = (*LIMITS, "on_breach", "wait_timeout_s")
+_BY_SPELLING = {spelled(name): name for name in GATE_NAMES}
+_BY_SPELLING |= {
+    word.rpartition("-")[0]: name for word, name in _BY_SPELLING.items() if word.endswith(("-ms", "-s", "-percent"))
+}
+_NAMED = re.compile(r"(?:^|[ ,;])([a-z][\w-]{0,40}) ?(?:<=|==|[=:\u2264])", re.IGNORECASE)
+
+
+def gate_name(typed: str) -> str:
+    """Return the name of a gate in any spelling, also without its unit. An unknown one stays as it is."""
+    return _BY_SPELLING.get(spelled(typed), typed)
+
+
+def gate_pairs(text: str) -> list[tuple[str, str]]:
+    """Return name and value of each gate. A comma in `85,5` separates none. Raises WrongValueError."""
+    before, *parts = _NAMED.split(" ".join(short(text).split()))
+    if before or not parts:
+        raise WrongValueError(f"{short(text)!r} is not NAME=VALUE", "write it as search_latency_ms=200")
+    return [(gate_name(name), value.strip(" ,;")) for name, value in zip(parts[::2], parts[1::2], strict=True)]
+
+
+def gate_limit(name: str, value: object) -> float:
+    """Return a limit in the unit that its name has. Raises WrongValueError."""
+    if name.endswith("_percent"):
+        return percent(value)
+    return duration(value, name.rpartition("_")[2]) if name.endswith(("_ms", "_s")) else number(value)

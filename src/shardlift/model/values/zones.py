@@ -1,0 +1,75 @@
+"""Time zones: `Europe/Berlin`, `berlin`, `UTC`, `GMT+2`, `+0200`."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime, timedelta, timezone, tzinfo
+from functools import cache
+from zoneinfo import ZoneInfo, available_timezones
+
+from shardlift.model.values import WrongValueError, short, tidy
+
+_EAST_MAX_H, _WEST_MAX_H = 14, 12
+_OFFSET = re.compile(r"(?:UTC|GMT|Z)?(?:([+-])(\d{1,2})(?::?([0-5]\d))?)?", re.IGNORECASE | re.ASCII)
+# An abbreviation names half of a year, or is used in several countries. CET, EET, WET, EST and MST are zones.
+_ABBREVIATIONS = {
+    **dict.fromkeys(("cest", "mesz"), ("Europe/Berlin", "+02:00")),
+    "mez": ("Europe/Berlin", "+01:00"),
+    "eest": ("Europe/Athens", "+03:00"),
+    "west": ("Europe/Lisbon", "+01:00"),
+    "bst": ("Europe/London", "+01:00"),
+    "edt": ("America/New_York", "-04:00"),
+    "cdt": ("America/Chicago", "-05:00"),
+    "cst": ("America/Chicago", "Asia/Shanghai"),
+    "mdt": ("America/Denver", "-06:00"),
+    "pdt": ("America/Los_Angeles", "-07:00"),
+    "pst": ("America/Los_Angeles", "-08:00"),
+    "ist": ("Asia/Kolkata", "Europe/Dublin", "Asia/Jerusalem"),
+    "aest": ("Australia/Sydney", "+10:00"),
+    "jst": ("Asia/Tokyo",),
+    "kst": ("Asia/Seoul",),
+    "hkt": ("Asia/Hong_Kong",),
+    "sgt": ("Asia/Singapore",),
+    "msk": ("Europe/Moscow",),
+}
+
+
+def zone(name: str) -> tzinfo:
+    """Return the time zone of a name, a city or an offset. Raises WrongValueError."""
+    word = re.sub(r"(?:(?<!\s)\s+)?([+/-])\s*", r"\1", short(name)).replace(" ", "_")
+    offset = _OFFSET.fullmatch(word)
+    if word and offset is not None:
+        ahead = timedelta(hours=int(offset[2] or 0), minutes=int(offset[3] or 0))
+        if ahead <= timedelta(hours=_WEST_MAX_H if offset[1] == "-" else _EAST_MAX_H):
+            return timezone(-ahead if offset[1] == "-" else ahead) if ahead else UTC
+    try:
+        return ZoneInfo(word)
+    except (OSError, ValueError, LookupError):  # an unknown name, a folder's name, or one that leads out of the folder
+        known = _ABBREVIATIONS.get(word.lower()) or _zones().get(word.lower().replace("-", "_"), ())
+    if not known:
+        raise WrongValueError(f"{tidy(name)!r} is no time zone", "write Europe/Berlin or +02:00")
+    if len({_clocks(zone(one)) for one in known}) > 1:
+        raise WrongValueError(f"{tidy(name)!r} can mean {' or '.join(known)}", "write the one that you mean")
+    return ZoneInfo(known[-1])
+
+
+def zone_name(name: str) -> str:
+    """Return the name in the one form that `Window` keeps: `Europe/Berlin`, `UTC` or `+02:00`."""
+    found = zone(name)
+    return found.key if isinstance(found, ZoneInfo) else str(found).removeprefix("UTC") or "UTC"
+
+
+def _clocks(here: tzinfo) -> tuple[timedelta | None, ...]:
+    """Return the offsets of a year. Asia/Istanbul and Europe/Istanbul are two names for the same ones."""
+    return tuple(datetime(2025, month, day, tzinfo=here).utcoffset() for month in range(1, 13) for day in (1, 15))
+
+
+@cache
+def _zones() -> dict[str, tuple[str, ...]]:
+    """Return the names of all time zones, by the whole name in lower case, and by that of the city."""
+    found: dict[str, tuple[str, ...]] = {}
+    names = {name: name.lower().replace("-", "_") for name in sorted(available_timezones())}
+    for name, word in names.items():
+        city = word.rpartition("/")[2]
+        found[city] = (*found.get(city, ()), name)
+    return found | {word: (name,) for name, word in names.items()}
