@@ -27,7 +27,7 @@ def tasks(shardlift, name: str) -> list[dict]:
 def test_clusters_go_in_the_typed_order_each_after_its_snapshot(two) -> None:
     code, group, _ = two("upgrade", "staging", "prod", *TO, "--snapshot", "--watch", "--json")
     assert (code, group["status"]) == (0, "SUCCESS")
-    assert group["summary"]["sentence"] == "staging, prod are upgraded to OpenSearch 3.4.0"
+    assert group["summary"]["sentence"] == "All 2 clusters are upgraded to OpenSearch 3.4.0"
     assert [(one["name"], one["route"]["snapshot"]) for one in group["clusters"]] == [("staging", True), ("prod", True)]
     assert tasks(two, "staging")[0]["ended_at"] <= tasks(two, "prod")[0]["created_at"]
     for one in group["clusters"]:

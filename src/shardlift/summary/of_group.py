@@ -15,7 +15,6 @@ from shardlift.summary.data import State, Summary
 from shardlift.summary.of_check import Found, sorted_out
 from shardlift.summary.standing import Standing
 from shardlift.summary.wording import count, joined, message, release, sentence, text
-from shardlift.text.readable import some
 
 _FRESH_S = 5.0
 
@@ -128,12 +127,12 @@ def _summary(lines: Sequence[Line], goal: str, you: str) -> Summary:
     left = [one for one in lines if one.state not in {State.OK, State.UNKNOWN}]
     so_far = f"{done} of {count(len(lines), 'cluster')} {'is' if done == 1 else 'are'} upgraded to {goal}"
     if done == len(lines):
-        names = [one.cluster.name for one in lines]
-        return Summary(State.OK, text("{} {} upgraded to {}", some(names), "is" if done == 1 else "are", goal))
+        who = text("{} is", lines[0].cluster.name) if done == 1 else f"All {done} clusters are"
+        return Summary(State.OK, text("{} upgraded to {}", who, goal))
     if not left:
         return Summary(State.UNKNOWN, f"The group was ended: {so_far}")
     first, others = left[0], count(len(left) - 1, "cluster waits", "clusters wait")
-    detail = joined((f"{so_far}." * (len(lines) > 1), f"{others} until it has succeeded." * (len(left) > 1)))
+    detail = joined((f"{others} for its success." * (len(left) > 1), f"{so_far}." * (done > 0)))
     if first.state in {State.TROUBLE, State.NEEDS_OPERATOR}:
         return Summary(first.state, text("{} needs {} on its way to {}", first.cluster.name, you, goal), detail)
     verb = "goes" if first.state is State.RUNNING else "is about to go"
