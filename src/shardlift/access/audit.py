@@ -14,7 +14,7 @@ from datetime import timedelta
 
 from shardlift.access.rights import Right, guarded, needs
 from shardlift.model.requests import Page
-from shardlift.store.audit import AuditRow, AuditStore
+from shardlift.store.audit import AuditFilter, AuditRow, AuditStore
 from shardlift.store.audit_chain import Verified
 from shardlift.system.clock import Clock
 
@@ -94,10 +94,16 @@ class Audit:
 
     @needs(Right.SEE)  # the page of a task says who has done what
     async def list(
-        self, project_id: str | None = None, *, start: int = 1, limit: int = 100, task_id: str | None = None
+        self,
+        project_id: str | None = None,
+        *,
+        start: int = 1,
+        limit: int = 100,
+        task_id: str | None = None,
+        only: AuditFilter | None = None,
     ) -> Page[AuditRow]:
         """Return records, newest first: those of one project, or all, with refused sign-ins of unknown keys."""
-        total, rows = await self._store.list(project_id, start, limit, task_id)
+        total, rows = await self._store.list(project_id, start, limit, task_id, only)
         return Page(total, rows)
 
     @needs(Right.VERIFY_AUDIT)

@@ -6,6 +6,7 @@ has happened all the same, and the server's log says so.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
 import structlog
@@ -49,10 +50,15 @@ async def write_record(scope: Scope, act: Act, status: int) -> None:
     act.action = act.action or _NAMES.get(route, route)
     named = scope.get("path_params", {})
     # The path may name a cluster or task that does not exist. Only the caller's own project sees the record.
-    act.cluster_id = act.cluster_id or str(named.get("cluster_id", named.get("cluster", "")))[:_SHOWN_MAX]
+    of_page = named.get("name", "") if scope["path"].startswith("/clusters/") else ""
+    act.cluster_id = act.cluster_id or str(named.get("cluster_id", named.get("cluster", of_page)))[:_SHOWN_MAX]
     act.task_id = act.task_id or str(named.get("action_id", named.get("task_id", "")))[:_SHOWN_MAX]
     outcome = ACCEPTED if status < _ERRORS_FROM else REFUSED if status < _FAILURES_FROM else FAILED
+    service = cast("Service", scope["app"].state.service)
+    if act.task_id and not act.cluster_id and act.action != SIGN_IN and act.task_id.isprintable():
+        with suppress(ShardliftError):
+            act.cluster_id = (await service.store.task(act.task_id, act.project_id or None)).cluster_id
     try:
-        await cast("Service", scope["app"].state.service).audit.record(act, outcome, str(scope.get(CODE, "")))
+        await service.audit.record(act, outcome, str(scope.get(CODE, "")))
     except ShardliftError as error:
         _log.error("audit_record_lost", action=act.action, actor=act.actor, outcome=outcome, error=error.message)

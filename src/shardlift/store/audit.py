@@ -71,6 +71,15 @@ _MARKS = (
 )
 
 
+@dataclass(frozen=True, slots=True)
+class AuditFilter:
+    """Which records to list. `cluster`: its id and its name, which a refused request has instead."""
+
+    cluster: tuple[str, ...] = ()
+    actor: str = ""
+    only_refused: bool = False
+
+
 class AuditStore:
     """The audit log. It has a limit for each project and kind of record, so no project can push out others' records."""
 
@@ -100,12 +109,21 @@ class AuditStore:
                 await _shorten(connection, row.project_id, records_max)
 
     async def list(
-        self, project_id: str | None, start: int, limit: int, task_id: str | None = None
+        self,
+        project_id: str | None,
+        start: int,
+        limit: int,
+        task_id: str | None = None,
+        only: AuditFilter | None = None,
     ) -> tuple[int, tuple[AuditRow, ...]]:
         """Return the number of all records, and one page of them, newest first. `start` counts from 1."""
         where: list[ColumnElement[bool]] = [] if project_id is None else [audit.c.project_id == project_id]
         if task_id is not None:
             where.append(audit.c.task_id == task_id)
+        if only is not None:
+            where += [audit.c.cluster_id.in_(only.cluster)] if only.cluster else []
+            where += [audit.c.actor == only.actor] if only.actor else []
+            where += [not_(_ACCEPTED)] if only.only_refused else []
         query = select(*COLUMNS).where(*where).order_by(audit.c.id.desc()).offset(start - 1).limit(limit)
         async with self._database.read() as connection:
             total = await connection.scalar(select(func.count()).select_from(audit).where(*where))

@@ -12,7 +12,7 @@ from shardlift.errors import RefusedError, ShardliftError
 from shardlift.server.auth.limits import ThrottledError
 from shardlift.server.errors import ApiError
 from shardlift.server.web.live import LIVE, SIGNED_OUT
-from shardlift.server.web.render import page, shown
+from shardlift.server.web.render import Shown, page, shown
 from shardlift.server.web.visitors import SignInNeededError
 
 
@@ -34,16 +34,20 @@ def error_page(request: Request, error: Exception, status: int) -> Response:
         query = request.scope["query_string"].decode("latin-1")
         here = request.scope["path"] + (f"?{query}" if query else "")
         return RedirectResponse(f"/sign-in?next={quote(here if request.method == 'GET' else _back(request))}", 303)
+    return page(None, explained(request, error), status=status)
+
+
+def explained(request: Request, error: Exception) -> Shown:
+    """Return the main part of the page of an error."""
     message, remedy = "there is no such page", ""
     if isinstance(error, ShardliftError):
         message, remedy = error.message, error.remedy or ""
     elif isinstance(error, ApiError) and error.detail:
         message = error.detail
     findings = error.findings if isinstance(error, RefusedError) else ()
-    part = shown(
+    return shown(
         "error.html", message=message, remedy="" if findings else remedy, findings=findings, back=_back(request)
     )
-    return page(None, part, status=status)
 
 
 def _back(request: Request) -> str:

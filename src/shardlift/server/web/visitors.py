@@ -80,6 +80,14 @@ class Visitor:
         """Return a cluster that the person may see. Raises NotFoundError."""
         return await self.service.cluster(ref, self.person.project_id)
 
+    async def projects(self) -> Mapping[str, str]:
+        """Return the names of the projects by their ids, if the person sees several. Otherwise pages name none."""
+        found = {} if self.person.project_id else dict(await self.service.store.projects())
+        return found if len(found) > 1 else {}
+
+    async def project_of(self, cluster: Cluster) -> str:
+        return (await self.projects()).get(cluster.project_id, "")
+
     async def task(self, task_id: str) -> Task:
         return await self.service.task(task_id, self.person.project_id)
 

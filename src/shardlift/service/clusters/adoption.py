@@ -236,6 +236,11 @@ class Adoption:
         login = access_of(self._encryption, cluster).ssh if cluster.driver == SSH else None
         return {} if login is None else login.units
 
+    @needs(Right.ADOPT)
+    def url(self, cluster: Cluster) -> str:
+        """Return the first address at which Shardlift asks the cluster. Raises EngineError unless it is adopted."""
+        return access_of(self._encryption, cluster).urls[0]
+
     def _running(self, cluster: Cluster, node: Node, member: NodeSeen | None) -> Node:
         if member is None:
             return node

@@ -62,8 +62,13 @@ def first_visit(visit: Visitor, form: Form | None = None, **more: Any) -> HTMLRe
 
 @router.get("/add")
 @serves(Right.SEE)
-async def ask_for_cluster(visit: Visit, name: str = "") -> HTMLResponse:
-    return first_visit(visit, Form({"name": name}))
+async def ask_for_cluster(visit: Visit, cluster: str = "") -> HTMLResponse:
+    """Show the form. With a `cluster`, it has its name and its address, for a new login."""
+    if not cluster or not visit.may(Right.ADOPT):
+        return first_visit(visit)
+    known = await visit.cluster(cluster)
+    form = Form({"name": known.name, "url": visit.service.adoption.url(known), "project": known.project_id})
+    return first_visit(visit, form)
 
 
 def _form(visit: Visitor) -> Form:
@@ -173,7 +178,11 @@ async def adopt(visit: Visit) -> Response:
 
 
 async def _project(visit: Visitor) -> str:
-    return visit.person.project_id or await default_project(visit.service)
+    """Return the person's project, else that of the cluster that the form adds again, else the default one."""
+    if visit.person.project_id:
+        return visit.person.project_id
+    again = visit.form.get("project")
+    return await (visit.service.project_id(again) if again else default_project(visit.service))
 
 
 @router.post("/simulation")

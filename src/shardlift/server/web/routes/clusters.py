@@ -67,6 +67,7 @@ async def show_cluster(visit: Visit, name: str) -> Response:
             "is_owner": visit.may(Right.ADOPT),
         }
         rows, created = node_rows(standing, survey), kind_of(cluster.driver).created
+        values["project"] = await visit.project_of(cluster)
         return shown(
             "cluster.html", **values, **rights, summary=summary, links=links, rows=rows, past=past, created=created
         )
@@ -125,7 +126,7 @@ async def act_on_path(visit: Visit, name: str, action: str) -> Response:
             form.require_name(cluster.name)
     except UsageError as error:
         form.refuse(visit, error, "confirm")
-        return choices_page(visit, await standings.of_cluster(visit.service, cluster), form, here)
+        return choices_page(visit, await standings.of_cluster(visit.service, cluster), form, here, action)
     if action == "rebuild":  # also the record of a refusal names the request
         note("route.reindex", project_id=cluster.project_id, cluster_id=cluster.id)
     await changes[action](cluster)

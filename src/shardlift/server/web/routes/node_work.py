@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import hmac
 from collections.abc import Mapping
 from dataclasses import replace
 from enum import StrEnum
 from typing import Any
+from urllib.parse import urlencode
 
 from fastapi import APIRouter
-from starlette.responses import HTMLResponse, Response
+from starlette.responses import RedirectResponse, Response
 
 from shardlift.access.rights import Right, serves
 from shardlift.errors import ShardliftError, UsageError
@@ -16,9 +18,11 @@ from shardlift.hosts.protocol import Driver, Machines, Provisioner
 from shardlift.model import Cluster
 from shardlift.model.requests import MigrateRequest, Move, ReplaceRequest, RestartRequest
 from shardlift.planning.estimates.first_estimate import batches_s
+from shardlift.server.http_server import URL_MAX_BYTES
 from shardlift.server.web.forms import Form
-from shardlift.server.web.render import page, shown
+from shardlift.server.web.render import Shown, page, shown
 from shardlift.server.web.routes.jobs import start_task
+from shardlift.server.web.slow import checking_page
 from shardlift.server.web.views.nodes import planned
 from shardlift.server.web.visitors import Visit, Visitor
 from shardlift.service.rights import permit_values
@@ -52,7 +56,12 @@ def _chosen(form: Form) -> str:
     return "|".join(form[name] for name in _FIELDS)
 
 
-async def _page(visit: Visitor, cluster: Cluster, kind: Kind, form: Form, *, check: bool) -> HTMLResponse:
+def _seal(visit: Visitor, form: Form) -> str:
+    """Return the proof that this session has sent these choices. A link from elsewhere must not make us ask a host."""
+    return hmac.digest(visit.csrf.encode(), _chosen(form).encode(), "sha256")[:16].hex()
+
+
+async def _shown(visit: Visitor, cluster: Cluster, kind: Kind, form: Form, *, check: bool) -> Shown:
     service, hosts = visit.service, visit.service.backend.hosts(cluster)
     standing = await standings.of_cluster(service, cluster)
     values: Mapping[str, Any] = {"summary": None}
@@ -69,24 +78,38 @@ async def _page(visit: Visitor, cluster: Cluster, kind: Kind, form: Form, *, che
             }
     except ShardliftError as error:
         form.refuse(visit, error, *_FIELDS, **_THEIR_NAMES)
-    part = shown(
+    return shown(
         "node_work.html", **values, standing=standing, kind=kind, form=form, planned=_chosen(form),
         reboots=isinstance(hosts, Machines) or not isinstance(hosts, Driver),
-        has_hosts=not isinstance(hosts, Provisioner),
+        has_hosts=not isinstance(hosts, Provisioner), project=await visit.project_of(cluster),
     )  # fmt: skip
-    return page(visit, part, status=form.status)
 
 
 @router.get("/clusters/{name}/nodes/{kind}")
 @serves(Right.OPEN_PAGE)
-async def ask_for_work(visit: Visit, name: str, kind: Kind) -> HTMLResponse:
-    return await _page(visit, await visit.cluster(name), kind, Form(visit.request.query_params), check=False)
+async def ask_for_work(visit: Visit, name: str, kind: Kind, seal: str = "") -> Response:
+    """Show the form, and after its check also the plan. So a browser can go back to the plan."""
+    cluster, form = await visit.cluster(name), Form(visit.request.query_params)
+    check = hmac.compare_digest(seal.encode(), _seal(visit, form).encode())
+    title = f"The plan for {cluster.name}" if check else cluster.name
+    return await checking_page(visit, cluster, title, form, lambda: _shown(visit, cluster, kind, form, check=check))
 
 
 @router.post("/clusters/{name}/nodes/{kind}/checks")
 @serves(Service.check_move)
-async def check_work(visit: Visit, name: str, kind: Kind) -> HTMLResponse:
-    return await _page(visit, await visit.cluster(name), kind, Form(visit.form), check=True)
+async def check_work(visit: Visit, name: str, kind: Kind) -> Response:
+    cluster, form = await visit.cluster(name), Form(visit.form)
+    chosen = {**{name: form[name] for name in _FIELDS if form[name]}, "seal": _seal(visit, form)}
+    address = f"/clusters/{cluster.id}/nodes/{kind}?{urlencode(chosen)}"
+    try:
+        permit_values(visit.service.spare_hosts, cluster, _request(visit, cluster, kind, form))
+    except ShardliftError as error:
+        form.refuse(visit, error, *_FIELDS, **_THEIR_NAMES)
+    refused = bool(form.errors or form.problem)
+    if not refused and len(address) <= URL_MAX_BYTES:
+        return RedirectResponse(address, 303)
+    part = await _shown(visit, cluster, kind, form, check=not refused)
+    return page(visit, part, status=form.status)
 
 
 @router.post("/clusters/{name}/nodes/{kind}")
@@ -102,4 +125,5 @@ async def begin_work(visit: Visit, name: str, kind: Kind) -> Response:
         return await start_task(visit, cluster, back, lambda: visit.service.move(request, visit.person.project_id))
     except ShardliftError as error:
         form.refuse(visit, error, *_FIELDS, **_THEIR_NAMES)
-    return await _page(visit, cluster, kind, form, check=True)
+    part = await _shown(visit, cluster, kind, form, check=True)
+    return page(visit, part, status=form.status)

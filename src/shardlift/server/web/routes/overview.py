@@ -40,8 +40,11 @@ async def show_overview(visit: Visit) -> Response:
         return f"/?{urlencode(kept)}".removesuffix("?")
 
     async def render() -> Shown:
-        found = overview(await standings.of_all(visit.service, visit.person.project_id), query, may_act=visit.acts)
-        return shown("overview.html", view=found, query=query, link=link, filters=FILTERS, may_act=visit.acts)
+        everything, projects = await standings.of_all(visit.service, visit.person.project_id), await visit.projects()
+        found = overview(everything, query, may_act=visit.acts, projects=projects)
+        return shown(
+            "overview.html", view=found, query=query, link=link, filters=FILTERS, may_act=visit.acts, projects=projects
+        )
 
     return await live_page(visit, render, "/overview")
 
@@ -62,21 +65,21 @@ async def show_wall_of_task(visit: Visit, task_id: str) -> Response:
 
 
 async def _wall(visit: Visitor, task: Task | None) -> Shown:
-    """Return the wall of this task. Without one, that of the most urgent task, or else that of all clusters."""
-    service = visit.service
-    everything = await standings.of_all(service, visit.person.project_id)
-    view = overview(everything, {"group": "none"}, may_act=False)
-    task = task or next(
-        (row.standing.task for row in view.rows if row.done is not None and row.standing.phase is not Phase.WINDOW),
-        None,
-    )
+    """Return the wall of this task. Without one, that of the most urgent task, unless other trouble comes first."""
+    service, projects = visit.service, await visit.projects()
+    view = overview(await standings.of_all(service, visit.person.project_id), {"group": "none"}, may_act=False)
+    troubled = [row for row in view.rows if row.standing.state is State.TROUBLE]
+    in_work = (row for row in troubled[:1] or view.rows if row.done is not None)
+    task = task or next((row.standing.task for row in in_work if row.standing.phase is not Phase.WINDOW), None)
     if task is None:
-        return shown("wall.html", view=view, filters=FILTERS, standing=None, now=service.clock.now())
+        now = service.clock.now()
+        return shown("wall.html", view=view, filters=FILTERS, standing=None, now=now, projects=projects)
     standing = await standings.of_cluster(service, await service.cluster(task.cluster_id), task)
     assert standing.task is not None, "it has got one"
-    others = sum(one.state is State.TROUBLE for one in everything if one.cluster.id != task.cluster_id)
+    others = [row.standing.cluster.name for row in troubled if row.standing.cluster.id != task.cluster_id]
     summary = await summaries.of_work(service, standing, may_act=False)
     return shown(
         "wall.html", standing=standing, now=standing.now, summary=summary,
         users=users(standing), picture=picture(standing, standing.task, squares=True), others=others,
+        projects=projects,
     )  # fmt: skip

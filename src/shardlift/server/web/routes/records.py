@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from urllib.parse import urlencode
+
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
 
@@ -10,10 +12,12 @@ from shardlift.errors import ShardliftError
 from shardlift.server.web.forms import Form
 from shardlift.server.web.render import page, shown
 from shardlift.server.web.routes.jobs import Job, follow
+from shardlift.server.web.views.activity import lines
 from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.home.images import ImageFiles
 from shardlift.service.service import Service
-from shardlift.summary.summaries import actor
+from shardlift.store.audit import AuditFilter
+from shardlift.text.printed import printable
 
 router = APIRouter()
 
@@ -22,14 +26,27 @@ _RECORDS, _START_MAX = 100, 10**9
 
 @router.get("/activity")
 @serves(Right.OPEN_PAGE)
-async def show_activity(visit: Visit, start: int = 1) -> HTMLResponse:
-    service, start = visit.service, min(max(start, 1), _START_MAX)
-    found = await service.audit.list(visit.person.project_id, start=start, limit=_RECORDS)
-    names = {one.id: one.name for one in (await service.clusters(visit.person.project_id)).items}
-    rows = [(row, actor(row), names.get(row.cluster_id)) for row in found.items]
-    return page(
-        visit, shown("activity.html", rows=rows, start=start, total=found.total, each=_RECORDS, now=service.clock.now())
-    )
+async def show_activity(
+    visit: Visit, start: int = 1, cluster: str = "", who: str = "", refused: str = ""
+) -> HTMLResponse:
+    service, project_id, start = visit.service, visit.person.project_id, min(max(start, 1), _START_MAX)
+    clusters = sorted((await service.clusters(project_id)).items, key=lambda one: one.name)
+    chosen = await visit.cluster(cluster) if cluster else None
+    query = {"cluster": chosen.id if chosen else "", "who": printable(who), "refused": refused}
+    only = AuditFilter((chosen.id, chosen.name) if chosen else (), query["who"], bool(refused))
+    found = await service.audit.list(project_id, start=start, limit=_RECORDS, only=only)
+    keys = {one.ak: one.name or one.project for one in await service.keys.list(project_id)}
+
+    def link(**changed: object) -> str:
+        return f"/activity?{urlencode({name: value for name, value in {**query, **changed}.items() if value})}"
+
+    shown_lines = list(lines(found.items, clusters, keys))
+    part = shown(
+        "activity.html", lines=shown_lines, clusters=clusters, projects=await visit.projects(), query=query, link=link,
+        who=shown_lines[0].who if shown_lines else who, start=start, total=found.total, each=_RECORDS,
+        now=service.clock.now(),
+    )  # fmt: skip
+    return page(visit, part)
 
 
 @router.get("/releases")

@@ -12,7 +12,7 @@ from starlette.responses import HTMLResponse, Response
 
 from shardlift.access.audit import note
 from shardlift.access.rights import Right, serves
-from shardlift.errors import NotFoundError, ShardliftError, UsageError
+from shardlift.errors import NotFoundError, RefusedError, ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Fault, FaultKind, Task, TaskKind, TaskStatus
 from shardlift.model.requests import PolicyChange
@@ -25,18 +25,21 @@ from shardlift.server.web.views.buttons import Button
 from shardlift.server.web.views.choices import choices, in_a_terminal, next_node
 from shardlift.server.web.views.cluster import compared, marked, worth_reading
 from shardlift.server.web.views.history import LIMITS
+from shardlift.server.web.views.overview import needs_nothing
 from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.service import Service
 from shardlift.simulator import faults
 from shardlift.summary import standings, summaries
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
+from shardlift.summary.wording import NOUNS, at_time
 from shardlift.text.printed import command
 from shardlift.watching.canary import LOG_LINES, Comparison, compare
 from shardlift.watching.monitor import FRESH_S
 
 router = APIRouter()
 
+_NEXT_MAX = 20  # so many clusters does the page of a task ask, to offer the next one
 _PLAIN = {"approve", "pause", "resume", "retry", "abort"}
 _CHANGES = {"remove_gates": PolicyChange(gates={}), "remove_windows": PolicyChange(windows=[])}
 
@@ -70,12 +73,17 @@ async def _values(visit: Visitor, task_id: str, *, may_act: bool) -> dict[str, A
 
 @live_route(router, "/tasks/{task_id}")
 @serves(Right.SEE)
-async def show_task(visit: Visit, task_id: str) -> Response:
+async def show_task(visit: Visit, task_id: str, fails: str = "") -> Response:
+    """Show the task. `fails`: the simulated node that the person has just let fail."""
+
     async def render() -> Shown:
         values = await _values(visit, task_id, may_act=visit.acts)
         standing: Standing = values["standing"]
         links = await _next_links(visit, standing) if standing.phase in {Phase.DONE, Phase.STOPPED} else []
         approval = await _approval(visit, standing) if standing.phase is Phase.APPROVAL else None
+        coming = not standing.is_idle and standing.failure is None and fails not in standing.done
+        values["fails"] = fails if coming and fails in values["task"].total else ""
+        values["project"] = await visit.project_of(standing.cluster)
         return shown("task.html", **values, approval=approval, links=links)
 
     return await live_page(visit, render)
@@ -105,11 +113,11 @@ async def _next_links(visit: Visitor, standing: Standing) -> list[Button]:
         alike = [
             one for one in others if one.engine is target.engine and str(one.version) in before - {str(target.version)}
         ]
-        newest = await visit.service.newest_tasks([one.id for one in alike], brief=True)
-        free = (one for one in alike if one.id not in newest or newest[one.id].status is TaskStatus.SUCCESS)
-        if waiting := sorted(free, key=lambda one: one.name):
-            url = f"/clusters/{waiting[0].id}/upgrade?{urlencode({'image': target.reference})}"
-            buttons.append(Button(f"Next: {waiting[0].name}", url, main=True))
+        free = sorted((one for one in alike if one.busy_with is None), key=lambda one: one.name)
+        found = await standings.of_clusters(visit.service, free[:_NEXT_MAX])
+        if well := [one.cluster for one in found if needs_nothing(one) and one.phase is not Phase.STOPPED]:
+            url = f"/clusters/{well[0].id}/upgrade?{urlencode({'image': target.reference})}"
+            buttons.append(Button(f"Next: {well[0].name}", url, main=True))
     return buttons
 
 
@@ -171,7 +179,7 @@ async def show_choices(visit: Visit, task_id: str) -> HTMLResponse:
 def choices_page(visit: Visitor, standing: Standing, form: Form, back: str, only: str = "") -> HTMLResponse:
     offered = [one for one in choices(standing) if only in {"", one.key}]
     part = shown(
-        "more.html", standing=standing, choices=offered, terminal=in_a_terminal(standing), form=form, back=back
+        "more.html", standing=standing, choices=offered, terminal=in_a_terminal(standing, only), form=form, back=back
     )
     return page(visit, part, status=form.status)
 
@@ -192,22 +200,41 @@ async def act(visit: Visit, task_id: str, action: str) -> Response:
     if action in _CHANGES:
         await service.set_policy(task.id, _CHANGES[action])
     elif action in _PLAIN:
-        await getattr(service, action)(task.id)
+        try:
+            await getattr(service, action)(task.id)
+        except RefusedError as error:
+            raise await _too_late(visit, task.id) or error from None
     elif action == "fail":
-        await _let_fail(service, task)
+        return done(visit, f"/tasks/{task.id}?{urlencode({'fails': await _let_fail(service, task)})}")
     else:
         raise HTTPException(404)
     return done(visit, f"/tasks/{task.id}")
 
 
-async def _let_fail(service: Service, task: Task) -> None:
-    """Let the next node of a simulated cluster fail at its start."""
+async def _too_late(visit: Visitor, task_id: str) -> RefusedError | None:
+    """Return what has become of a task since an old tab has shown it. None if it still runs."""
+    task, now = await visit.task(task_id), visit.service.clock.now()
+    noun, at = NOUNS[task.kind], task.ended_at or now
+    if task.aborting:
+        records = await summaries.records_of(visit.service, task)
+        by = next((one for one in reversed(records) if one.action == "abort" and one.accepted), None)
+        said = f"this {noun} was ended by {by.who if by else 'someone'} {at_time(by.at if by else at, now)}"
+    elif task.status is not TaskStatus.RUNNING:
+        said = f"this {noun} {'was done' if task.status is TaskStatus.SUCCESS else 'failed'} {at_time(at, now)}"
+    else:
+        return None
+    return RefusedError(said, remedy="your click has changed nothing. Go back to see how it stands now")
+
+
+async def _let_fail(service: Service, task: Task) -> str:
+    """Let the next node of a simulated cluster fail at its start, and return its name."""
     cluster, node = await service.cluster(task.cluster_id), next_node(task)
     if kind_of(cluster.driver).real or not isinstance(service.backend, Backends) or node is None:
         raise UsageError("only a node of a simulated cluster can fail on request, before its turn")
     note("fault.add", subject=node)
     fault = Fault(uuid.uuid4().hex[:8], FaultKind.NO_START, service.clock.now(), node=node, times=1)
     faults.add(service.backend.simulated.get(cluster.id), fault)
+    return node
 
 
 @router.get("/tasks/{task_id}/rules")

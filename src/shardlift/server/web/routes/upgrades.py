@@ -19,8 +19,9 @@ from shardlift.model.requests import UpgradeRequest
 from shardlift.planning.estimates.first_estimate import batches_s
 from shardlift.server.http_server import URL_MAX_BYTES
 from shardlift.server.web.forms import Form
-from shardlift.server.web.render import as_file, download, page, shown
+from shardlift.server.web.render import Shown, as_file, download, page, shown
 from shardlift.server.web.routes.jobs import start_task
+from shardlift.server.web.slow import checking_page
 from shardlift.server.web.views.history import LIMITS, STRATEGIES, planned_rules
 from shardlift.server.web.views.nodes import planned
 from shardlift.server.web.visitors import Visit, Visitor, done
@@ -98,6 +99,7 @@ async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, A
         "may_act": visit.acts,
         "may_rebuild": visit.may(Right.REBUILD_INDICES),
         "limits": LIMITS,
+        "project": await visit.project_of(cluster),
     }
     values |= {"strategies": strategies, "over_ssh": hosts.inspects, "by_hand": not isinstance(hosts, Driver)}
     if not hops:
@@ -120,11 +122,16 @@ async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, A
 
 @router.get("/clusters/{name}/upgrade")
 @serves(Service.check)
-async def plan_upgrade(visit: Visit, name: str) -> HTMLResponse:
+async def plan_upgrade(visit: Visit, name: str) -> Response:
     """Check the upgrade, by default to the newest release, and show its plan. The address has all choices."""
-    standing = await standings.of_cluster(visit.service, await visit.cluster(name))
-    form = form_of(standing.cluster, visit.request.query_params)
-    return page(visit, shown("check.html", **await _values(visit, standing, form), report=False), status=form.status)
+    cluster = await visit.cluster(name)
+    form = form_of(cluster, visit.request.query_params)
+
+    async def render() -> Shown:
+        standing = await standings.of_cluster(visit.service, cluster)
+        return shown("check.html", **await _values(visit, standing, form), report=False)
+
+    return await checking_page(visit, cluster, f"Upgrade {cluster.name}", form, render)
 
 
 @router.post("/clusters/{name}/upgrade/plan")

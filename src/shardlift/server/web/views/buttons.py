@@ -39,7 +39,7 @@ class Button:
 def button_of(action: Action) -> Button:
     place, post = _PLACES[action.kind]
     about = {"image": action.image, "node": action.node}
-    about |= {"name": action.cluster_name} if action.kind is ActionKind.ADOPT_AGAIN else {}
+    about |= {"cluster": action.cluster_id} if action.kind is ActionKind.ADOPT_AGAIN else {}
     query = urlencode({name: value for name, value in about.items() if value})
     url = place.format(cluster=action.cluster_id, task=action.task_id)
     return Button(action.label, f"{url}?{query}" if query else url, post, action.main)

@@ -13,6 +13,7 @@ from shardlift.summary.wording import NOUNS, count, joined, some, text
 from shardlift.text.printed import command
 
 _VERBS = {Phase.APPROVAL: "approve", Phase.PAUSED: "resume", Phase.PAUSES: "resume", Phase.FAILED: "retry"}
+_REMOVALS = {"remove_windows": "--no-windows", "remove_gates": "--no-gates"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,21 +53,21 @@ def choices(standing: Standing) -> tuple[Choice, ...]:
 def _of_task(standing: Standing, task: Task) -> Iterator[Choice]:
     url, noun = f"/tasks/{task.id}", NOUNS[task.kind]
     if standing.phase is Phase.WINDOW:
-        then = f"The next node stops within a minute. The hours of this {noun} are removed."
+        then = f"The next node stops within a minute. The maintenance window of this {noun} is removed."
         sure = "Yes, outside the maintenance window"
         yield Choice(
             "remove_windows",
-            "Begin now, in spite of the hours",
+            "Begin now, outside the maintenance window",
             then,
             "Begin now",
             f"{url}/do/remove_windows",
             sure=sure,
         )
     if standing.phase is Phase.LIMITS:
-        then = "The next node begins whatever the load is. All limits are removed."
+        then = "The next node begins whatever the load is. All gates are removed."
         sure = "Yes, although users may notice it"
         yield Choice(
-            "remove_gates", "Go on, in spite of the limits", then, "Go on now", f"{url}/do/remove_gates", sure=sure
+            "remove_gates", "Go on, in spite of the gates", then, "Go on now", f"{url}/do/remove_gates", sure=sure
         )
     hidden = (
         standing.phase in {Phase.WINDOW, Phase.LIMITS, Phase.QUEUE, Phase.UNREACHED} or standing.trouble is not None
@@ -74,7 +75,12 @@ def _of_task(standing: Standing, task: Task) -> Iterator[Choice]:
     if hidden and task.status is TaskStatus.RUNNING and not task.paused:  # otherwise the main card has this button
         yield Choice("pause", "Pause", "No node begins until someone resumes it.", "Pause", f"{url}/do/pause")
     yield Choice(
-        "rules", "Change hours and limits", "They hold from the next node on.", "Change", f"{url}/rules", post=False
+        "rules",
+        "Change maintenance window and gates",
+        "They hold from the next node on.",
+        "Change",
+        f"{url}/rules",
+        post=False,
     )
     if not kind_of(standing.cluster.driver).real and next_node(task) is not None:
         then = "This cluster is simulated. Its next node does not start, once."
@@ -113,8 +119,11 @@ def _after_abort(standing: Standing, task: Task) -> str:
     return joined((first, stays, f"Then {state}, and {count(left, 'stays as it is', 'stay as they are')}."))
 
 
-def in_a_terminal(standing: Standing) -> str:
-    """Return the command for the next step."""
+def in_a_terminal(standing: Standing, choice: str = "") -> str:
+    """Return the command for the choice with this key, or else for the next step."""
     if standing.task is None or standing.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
-        return command("shardlift route show {}", standing.cluster.name)
-    return command("shardlift task {} {}", _VERBS.get(standing.phase, "watch"), standing.task.id)
+        return command("shardlift route {} {}", "abort" if choice == "abort" else "show", standing.cluster.name)
+    if choice in _REMOVALS:
+        return command("shardlift task policy {} {}", standing.task.id, _REMOVALS[choice])
+    verb = "abort" if choice == "abort" else _VERBS.get(standing.phase, "watch")
+    return command("shardlift task {} {}", verb, standing.task.id)

@@ -1,4 +1,4 @@
-"""The tables of one cluster: its nodes, and its first new node beside the old ones."""
+"""The tables of one cluster: its nodes, and its canary beside the old nodes."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ class NodeRow:
     absent: str
     copies: int | None
     marks: tuple[float, ...]
+    elected: bool
 
     @property
     def used(self) -> float | None:
@@ -49,7 +50,8 @@ def node_rows(standing: Standing, survey: Survey | None) -> list[NodeRow]:
         total = member.disk_total_bytes if member is not None else None
         marks = tuple(_marks(survey.settings, total)) if survey is not None and total else ()
         copies = survey.copies.get(node.name, 0) if survey is not None and member is not None else None
-        rows.append(NodeRow(node, member, "" if member else absent, copies, marks))
+        elected = survey is not None and member is not None and survey.elected == node.name
+        rows.append(NodeRow(node, member, "" if member else absent, copies, marks, elected))
     return sorted(rows, key=lambda row: row.absent != "down")
 
 
@@ -100,7 +102,7 @@ def compared(standing: Standing, canary: str, found: Comparison | None) -> Itera
     if new is not None and new.heap_used_percent is not None:
         heaps = _range([one.heap_used_percent for one in old])
         yield (
-            "Memory in use",
+            "Heap in use",
             quantity(f"{new.heap_used_percent} %"),
             quantity(f"{heaps} %"),
             new.heap_used_percent > _FULL,

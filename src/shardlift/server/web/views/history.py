@@ -9,18 +9,20 @@ from datetime import datetime
 from shardlift.model import Plan, Policy, Strategy, SubStep, Task, TaskKind, TaskStatus
 from shardlift.model.interruption import FAILURE, Interruption
 from shardlift.store.journal import SettingChange
+from shardlift.summary.activity import request_of
 from shardlift.summary.data import AuditRecord, State
 from shardlift.summary.interruptions import words_of
 from shardlift.summary.standing import Standing
 from shardlift.summary.wording import NOUNS, count, joined, named, quantity, span, text
 
 _ACTIONS = {
-    "approve": "approved the first node",
+    "approve": "approved the canary",
     "pause": "asked for a pause",
     "resume": "resumed it",
     "retry": "let Shardlift try again",
     "abort": "asked to end it",
-    "policy": "changed hours or limits",
+    "policy": "changed maintenance windows or gates",
+    "fault.add": "let the next node fail",
 }
 STRATEGIES = {
     Strategy.AUTO: ("It stays where that is safe", "Shardlift decides for each node"),
@@ -32,7 +34,7 @@ LIMITS = {
     "search_latency_ms": ("searches take longer than", "ms"),
     "write_latency_ms": ("writes take longer than", "ms"),
     "rejections": ("nodes refuse more than", "requests"),
-    "heap_percent": ("a node uses more memory than", "%"),
+    "heap_percent": ("a node's heap is fuller than", "%"),
     "disk_percent": ("a disk is fuller than", "%"),
 }
 
@@ -52,8 +54,9 @@ def moments(
     """Return what has happened, the newest first: begin and end of each node, failures, and what people have done."""
     noun, found = NOUNS[task.kind], []
     for record in records:
-        did = f"started the {noun}" if record.begins else _ACTIONS.get(record.action, f"requested {record.action}")
-        said = text("{} {}{}", record.who, did, "" if record.accepted else ", but it was refused")
+        did = f"started the {noun}" if record.begins else _ACTIONS.get(record.action)
+        asked = f"asked to {request_of(record.action)}"
+        said = text("{} {}", record.who, (did or asked) if record.accepted else f"{asked}, but Shardlift refused")
         found.append(
             Moment(
                 task.created_at if record.begins else record.at,
@@ -110,15 +113,17 @@ def _of_plan(plan: Plan) -> Iterator[tuple[str, str]]:
 
 def _of_policy(policy: Policy) -> Iterator[tuple[str, str]]:
     if policy.operated:
-        yield "On the hosts", "A person works there" if policy.by_hand else "Your program works there"
-    yield "Hours", " or ".join(map(str, policy.windows)) or "At any time"
-    yield "Waits for calm", _limits(policy) or "No"
+        yield "Work on the hosts", "An operator runs the commands" if policy.by_hand else "Your host command does it"
+    if zones := sorted({node.to_zone for node in task.plan.nodes if node.to_zone}):
+        yield "New zone" if len(zones) == 1 else "New zones", ", ".join(zones)
+    yield "Maintenance window", " or ".join(map(str, policy.windows)) or "None: at any time"
+    yield "Gates", _limits(policy) or "None"
 
 
 def _limits(policy: Policy) -> str:
     limits = {} if policy.gates is None else policy.gates.limits
     words = (text("{} {}", LIMITS[name][0], quantity(f"{limit:g} {LIMITS[name][1]}")) for name, limit in limits.items())
-    return text("While {}", joined(words, ", or ")) if limits else ""
+    return text("The next node waits while {}", joined(words, ", or ")) if limits else ""
 
 
 def settings_now(task: Task, changes: Sequence[tuple[SettingChange, bool]]) -> str:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from statistics import median
@@ -27,6 +28,7 @@ PHASES = {
     "fail": ("has failed", "Failed"),
 }
 _MINUTE_S = 60
+_DIGITS = re.compile(r"[0-9]+")
 
 Span = tuple[float, float]
 
@@ -196,6 +198,20 @@ def _zones(standing: Standing, lanes: Sequence[Lane]) -> tuple[tuple[Zone, ...],
         for name, squares in found.items()
     )
     return zones, (text("done in {}", span(limits[0])), *map(span, limits[1:]), "longer") if times else ()
+
+
+def own_numbers(names: Iterable[str]) -> dict[str, str]:
+    """Return the number by which each name differs from similar ones: 32 for `es-032.dc1`. Empty without a short one."""
+    alike: dict[str, dict[str, list[str]]] = {}
+    for name in names:
+        alike.setdefault(_DIGITS.sub("0", name), {})[name] = _DIGITS.findall(name)
+    found = {}
+    for group in alike.values():
+        differ = [at for at, runs in enumerate(zip(*group.values(), strict=True)) if len(set(runs)) > 1]
+        for name, runs in group.items():
+            number = (runs[differ[-1]].lstrip("0") or "0") if differ else ""
+            found[name] = number if len(number) <= len(str(NUMBERS_MAX)) else ""
+    return found
 
 
 def step_state(row: StepRow) -> State:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from shardlift.model import Health, Image, TaskKind
+from shardlift.model import Cluster, Health, Image, TaskKind
 from shardlift.summary.brief import brief
 from shardlift.summary.data import State
 from shardlift.summary.phase import Phase
@@ -60,7 +60,7 @@ class Row:
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """Clusters of one project and one release that need nothing. `newer`: where they can go."""
+    """Clusters of one project and one release that need nothing. `newer`: where they can go. They have one project."""
 
     release: str
     newer: Image | None
@@ -82,21 +82,26 @@ class Overview:
     order: str
 
 
-def overview(standings: Sequence[Standing], query: Mapping[str, str], *, may_act: bool) -> Overview:
-    """Return the list. `query` may have `search`, `filter`, `sort`, `group` (`version` or `none`) and `page`."""
+def overview(
+    standings: Sequence[Standing], query: Mapping[str, str], *, may_act: bool, projects: Mapping[str, str] | None = None
+) -> Overview:
+    """Return the list. `query` may have `search`, `filter`, `sort`, `group` (`version` or `none`) and `page`.
+
+    A search also finds the names of `projects`.
+    """
     states = Counter(one.state for one in standings)
     counts = {name: number for name, (_, _, shown) in FILTERS.items() if (number := sum(states[one] for one in shown))}
     words, wanted = query.get("search", "").lower().split(), FILTERS.get(query.get("filter", ""))
     found = [
         one
         for one in standings
-        if all(word in f"{one.cluster.name} {one.cluster.engine} {one.cluster.version}".lower() for word in words)
+        if all(word in _searched(one.cluster, projects or {}) for word in words)
         and (wanted is None or one.state in wanted[2])
     ]
     order = query["sort"] if query.get("sort") in _ORDERS else "urgency"
     found.sort(key=lambda one: (_ORDERS[order](one), one.cluster.name))
     grouped = query.get("group", "version" if len(found) > ROWS_MAX else "none") == "version"
-    single = [one for one in found if not (grouped and _needs_nothing(one))]
+    single = [one for one in found if not (grouped and needs_nothing(one))]
     pages = max(math.ceil(len(single) / _PAGE), 1)
     asked = query.get("page", "")
     page = min(max(int(asked[:9]) if asked.isdecimal() else 1, 1), pages)
@@ -106,11 +111,15 @@ def overview(standings: Sequence[Standing], query: Mapping[str, str], *, may_act
         total=len(standings),
         counts=counts,
         rows=tuple(row(one, may_act=may_act) for one in single[(page - 1) * _PAGE : page * _PAGE]),
-        groups=_groups([one for one in found if grouped and _needs_nothing(one)]),
+        groups=_groups([one for one in found if grouped and needs_nothing(one)]),
         page=page,
         pages=pages,
         order=order,
     )
+
+
+def _searched(cluster: Cluster, projects: Mapping[str, str]) -> str:
+    return f"{cluster.name} {cluster.engine} {cluster.version} {projects.get(cluster.project_id, '')}".lower()
 
 
 def _headline(counts: Mapping[str, int], total: int, you: str) -> str:
@@ -125,7 +134,7 @@ def _headline(counts: Mapping[str, int], total: int, you: str) -> str:
     return ", and ".join((first, *(f"{number} {words}" for number, words in parts[1:])))
 
 
-def _needs_nothing(one: Standing) -> bool:
+def needs_nothing(one: Standing) -> bool:
     green = one.seen.health is not None and one.seen.health.status is Health.GREEN
     return one.state in {State.UPGRADABLE, State.OK} and green and not one.is_mixed
 

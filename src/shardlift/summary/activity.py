@@ -1,0 +1,97 @@
+"""The records of the audit log in plain words."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from shardlift.access.audit import ACCEPTED, FAILED, SIGN_IN
+from shardlift.access.sessions import with_key
+from shardlift.store.audit import AuditRow
+
+# What someone has requested, and the names of its records. One that is refused early has the name of its route.
+_REQUESTS = {
+    "start an upgrade": "upgrade begin_upgrade",
+    "start an upgrade path": "route.begin begin_route",
+    "start the upgrade of a group": "begin_group",
+    "resume an upgrade path": "route.resume resume_route",
+    "end an upgrade path": "route.abort abort_route",
+    "change an upgrade path": "act_on_path",
+    "let an upgrade path rebuild indices": "route.reindex",
+    "prepare the hosts": "hosts.prepare",
+    "restart nodes": "restart",
+    "replace a node": "replace",
+    "move nodes to another zone": "az_migrate",
+    "restart, replace or move nodes": "begin_work",
+    "start nodes": "node.start start_nodes",
+    "approve the canary": "approve",
+    "pause the task": "pause",
+    "resume the task": "resume",
+    "retry the task": "retry",
+    "end the task": "abort",
+    "change the task": "act",
+    "change maintenance windows or gates": "policy change_rules",
+    "stop an operation": "operation.abort abort_job abort_operation",
+    "adopt a cluster": "cluster.adopt adopt adopt_cluster",
+    "create a cluster": "cluster.create create_cluster begin_simulation",
+    "delete a cluster": "cluster.delete delete_cluster",
+    "remove a cluster": "cluster.forget forget_cluster remove",
+    "enable shard allocation": "cluster.allocation allow_allocation",
+    "change the traffic hook": "cluster.hook set_hook remove_hook",
+    "rebuild old indices": "cluster.reindex begin_reindex rebuild",
+    "write a runbook": "write_runbook",
+    "take a snapshot": "snapshot.create take_snapshot",
+    "delete a snapshot": "snapshot.delete delete_snapshot remove_snapshot",
+    "stop a snapshot": "stop_snapshot",
+    "change the snapshot policy": "snapshot.policy",
+    "add a spare host": "host.add add_spare_host",
+    "remove a spare host": "host.remove remove_spare_host",
+    "add a release file": "image.add add_image add_release_file",
+    "download a release": "image.pull pull_image pull_release",
+    "look for new releases": "refresh_images",
+    "add a simulated fault": "fault.add fail add_fault",
+    "create a project": "project.create create_project",
+    "create a key": "key.create create_key",
+    "rotate a key": "key.rotate rotate_key",
+    "revoke a key": "key.revoke revoke_key",
+    "rotate the master key": "masterkey.rotate rotate_master_key",
+    "create an agency": "agency.create create_agency",
+    "delete an agency": "agency.delete delete_agency",
+    "make a sign-in link": "page.link make_page_link",
+    "share the page": "page.share share",
+    "end shared links": "page.unshare end_link end_sharing",
+    "sign in": f"{SIGN_IN} change_person",
+    "sign out": "sign_out",
+}
+_WORDS = {name: words for words, names in _REQUESTS.items() for name in names.split()}
+_DOORS = {"native": "API", "css": "CSS API", "command": "command line"}
+_CODES = {
+    "a value is wrong": "CSS.0001 CSS.0006 CSS.0076 CSS.5011 CSS.5012 CSS.5130",
+    "not permitted": "CSS.0010",
+    "the cluster is busy": "CSS.0011",
+    "not found": "CSS.0015 CSS.0016 CSS.0022 CSS.0082",
+    "not possible in that state": "CSS.0074 CSS.0078 CSS.5090 CSS.5140",
+    "an index is in no snapshot": "CSS.0083",
+    "unknown key or wrong signature": "APIGW.0301",
+}
+_WHY = {code: words for words, codes in _CODES.items() for code in codes.split()}
+
+
+def request_of(action: str) -> str:
+    """Return what a record's action asks for, so that it continues "asked to"."""
+    return _WORDS.get(action) or action.replace("_", " ").replace(".", " ")
+
+
+def outcome_of(row: AuditRow) -> str:
+    """Return `refused: not permitted`, or `failed`. Empty for an accepted request."""
+    if row.outcome == ACCEPTED:
+        return ""
+    return f"{row.outcome}: {_WHY[row.code]}" if row.code in _WHY and row.outcome != FAILED else row.outcome
+
+
+def door_of(row: AuditRow) -> str:
+    return _DOORS.get(row.door, row.door)
+
+
+def key_named(words: str, keys: Mapping[str, str]) -> str:
+    """Return `deploy (key A8DBF45C)` for the id of a key in `keys`, and other words as they are."""
+    return with_key(keys[words], words) if words in keys else words
