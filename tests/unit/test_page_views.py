@@ -33,7 +33,7 @@ from shardlift.server.web.render import shown
 from shardlift.server.web.views.choices import choices
 from shardlift.server.web.views.cluster import compared, node_rows, with_cause
 from shardlift.server.web.views.markup import drawn, rich
-from shardlift.server.web.views.nodes import picture
+from shardlift.server.web.views.nodes import own_numbers, picture
 from shardlift.server.web.views.overview import overview
 from shardlift.summary import wording
 from shardlift.summary.data import AuditRecord, State
@@ -258,9 +258,15 @@ def test_nodes_show_all_their_copies_and_the_lines_of_their_disks() -> None:
     settings = ClusterSettings({f"{watermark}low": "0.8", f"{watermark}high": "10gb"})
     full = replace(member(ONE), disk_total_bytes=100 * 2**30, disk_available_bytes=22 * 2**30)
     one = replace(standing(), seen=Reading(START, GREEN, (full, member(TWO))))
-    down, first, _ = node_rows(one, Survey({ONE: 60}, settings, None))
+    down, first, _ = node_rows(one, Survey({ONE: 60}, settings, None, ONE))
+    assert (first.elected, down.elected) == (True, False)
     assert (down.absent, first.copies, first.marks, first.is_full) == ("down", 60, (80, 90), True)
     assert plain(wording.part_of(11735662590, 104857600000)) == "10.9 of 97.7 GiB"
+
+
+def test_a_square_has_the_number_in_the_name_of_its_node() -> None:
+    names = {"es7-032.dc1": "32", "es7-100.dc1": "100", "a-esn-7-1": "7", "a-esn-12-1": "12", "alone-1": "", "b": ""}
+    assert own_numbers(names) == names
 
 
 def test_the_first_node_stands_beside_old_ones() -> None:

@@ -47,7 +47,6 @@ class Action:
     command: str = ""
     main: bool = False
     cluster_id: str = ""
-    cluster_name: str = ""
     task_id: str = ""
     image: str = ""
     node: str = ""

@@ -181,7 +181,7 @@ def _repairs(standing: Standing) -> Iterator[Step]:
         yield Step("Remove the cause, then start the engine", actions=actions)
     if standing.down and not kind_of(cluster.driver).created and cluster.busy_with is None:
         how = command("shardlift cluster adopt {} URL", cluster.name)
-        adopt = Action(ActionKind.ADOPT_AGAIN, "Add it again", how, cluster_id=cluster.id, cluster_name=cluster.name)
+        adopt = Action(ActionKind.ADOPT_AGAIN, "Add it again", how, cluster_id=cluster.id)
         yield Step("Has it left for good?", "Then add the cluster again, with the same name.", actions=(adopt,))
 
 

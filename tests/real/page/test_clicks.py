@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 from playwright.sync_api import Browser, BrowserContext, Page, expect
@@ -47,6 +48,10 @@ def test_a_first_visit_leads_to_a_real_cluster_or_a_simulated_one(site: Site, co
         see(page, "books can go to OpenSearch 3.8.0")
         assert site.ask("GET", "clusters")["total"] == 0, "a check stores nothing"
         press(page, "Add this cluster")
+        see(page, "books is well")
+        follow(page, "Change its login")
+        expect(page.get_by_label("Address of a node")).to_have_value(url)
+        press(page, "Save")
         see(page, "books is well")
         press(page, "See the plan")
         expect(page.get_by_label("wait for my approval")).to_be_checked()
@@ -102,6 +107,7 @@ def test_an_upgrade_by_clicks(site: Site, context: BrowserContext, tmp_path: Pat
     assert task_of(site, page)["waits"]["kind"] == "pause"
     press(page, "More")
     press(page, "Let the next node fail")
+    expect(page.locator("#notice")).to_contain_text("will fail at its start")
     press(page, "Resume")
 
     see(page, "does not start. Unrecognized VM option 'Nonsense'")
@@ -122,7 +128,7 @@ def test_an_upgrade_by_clicks(site: Site, context: BrowserContext, tmp_path: Pat
         press(page, "Download the report")
     download.value.save_as(tmp_path / "report.html")
     report = (tmp_path / "report.html").read_text()
-    assert ("approved the first node" in report, "/assets/" in report) == (True, False)
+    assert ("approved the canary" in report, "/assets/" in report) == (True, False)
     press(page, "Next: shelf")
     see(page, "shelf can go to OpenSearch 3.4.0 now")
 
@@ -131,7 +137,7 @@ def test_a_window_needs_nobody_and_a_node_that_is_down_does(site: Site, context:
     site.create("books")
     site.ask("POST", "faults", {"cluster": "books", "kind": "no-start", "node": node("books", 3), "times": 1})
     page = site.sign_in(context, "/clusters/books/upgrade")
-    page.get_by_label("Only in these hours").fill(closed_window())
+    page.locator("[name=window]").fill(closed_window())
     press(page, "Update the plan")
     assert "at once" not in page.locator("#plan").inner_text()
     press(page, "Start the upgrade")
@@ -151,7 +157,8 @@ def test_a_window_needs_nobody_and_a_node_that_is_down_does(site: Site, context:
         press(page, "End the upgrade")
         if typed == "shelf":
             expect(page.locator("#error-confirm")).to_contain_text("The cluster is called books")
-    see(page, "books: books-ess-esn-3-1 is down")
+            expect(page.locator("#choice-terminal")).to_contain_text("shardlift task abort")
+    see(page, "books: books-ess-esn-3-1 is down. Unrecognized VM option")
     expect(fact(page, "Must you act?")).to_contain_text("Yes")
     press(page, "Repair it")
     expect(page.locator("#node-1")).to_contain_text("is repaired")
@@ -208,7 +215,7 @@ def test_a_group_goes_one_after_the_other_through_a_killed_server(site: Site, co
     expect(page.locator("tr", has_text="east")).to_contain_text("approval")
     assert (versions(site, "west"), versions(site, "north")) == (["3.8.0"] * 3, ["2.19.4"] * 3)
     follow(page, "Activity")
-    expect(page.locator("tr", has_text="route.begin")).to_contain_text(["east", "west"])
+    expect(page.locator("tr", has_text="Start an upgrade path")).to_contain_text(["east", "west"])
 
 
 def test_other_work_by_clicks(site: Site, context: BrowserContext) -> None:
@@ -239,10 +246,17 @@ def test_other_work_by_clicks(site: Site, context: BrowserContext) -> None:
         press(page, "See the plan")
         press(page, "Start")
         see(page, result)
+        page.go_back()
+        expect(page.locator("#how")).to_be_visible()  # and not the browser's error for the answer to a POST
     assert {one["zone"] for one in site.ask("GET", "clusters/books")["nodes"]} == {"b", "c", "d"}
     follow(page, "Activity")
-    for action in ("node.start", "snapshot.create", "restart", "replace", "az_migrate"):
-        expect(page.locator("main")).to_contain_text(action)
+    for action in ("Start nodes", "Take a snapshot", "Restart nodes", "Replace a node", "Move nodes to another zone"):
+        expect(page.locator("main")).to_contain_text(f"{action}: books")
+    page.get_by_label("Only refused").check()
+    press(page, "Show")
+    expect(page.locator("tbody tr")).to_have_text(
+        [re.compile(r"Take a snapshot:\s+books.*Refused: a value", re.DOTALL)]
+    )
 
 
 def test_a_finding_leads_to_its_repair(site: Site, context: BrowserContext) -> None:

@@ -237,9 +237,11 @@ class Adoption:
         return {} if login is None else login.units
 
     @needs(Right.ADOPT)
-    def url(self, cluster: Cluster) -> str:
-        """Return the first address at which Shardlift asks the cluster. Raises EngineError unless it is adopted."""
-        return access_of(self._encryption, cluster).urls[0]
+    def without_secrets(self, cluster: Cluster) -> Access:
+        """Return how Shardlift reaches the cluster, for a new login. Raises EngineError unless it is adopted."""
+        known = access_of(self._encryption, cluster)
+        ssh = None if known.ssh is None else SshLogin(known.ssh.user)
+        return Access(known.urls, ca_pem=known.ca_pem, fingerprint=known.fingerprint, ssh=ssh)
 
     def _running(self, cluster: Cluster, node: Node, member: NodeSeen | None) -> Node:
         if member is None:

@@ -7,6 +7,7 @@ import base64
 import itertools
 import json
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, TypeVar, cast
 
@@ -63,12 +64,16 @@ def first_visit(visit: Visitor, form: Form | None = None, **more: Any) -> HTMLRe
 @router.get("/add")
 @serves(Right.SEE)
 async def ask_for_cluster(visit: Visit, cluster: str = "") -> HTMLResponse:
-    """Show the form. With a `cluster`, it has its name and its address, for a new login."""
+    """Show the form. With a `cluster`, it has all of it but the secrets, for a new login."""
     if not cluster or not visit.may(Right.ADOPT):
         return first_visit(visit)
     known = await visit.cluster(cluster)
-    form = Form({"name": known.name, "url": visit.service.adoption.url(known), "project": known.project_id})
-    return first_visit(visit, form)
+    values = {"name": known.name, "project": known.project_id}
+    with suppress(ShardliftError):  # a login that is lost is a reason to come here
+        access = visit.service.adoption.without_secrets(known)
+        values |= {"url": access.urls[0], "ca": access.ca_pem or "", "fingerprint": access.fingerprint or ""}
+        values |= {"ssh": "yes", "ssh_user": access.ssh.user or ""} if access.ssh else {}
+    return first_visit(visit, Form(values))
 
 
 def _form(visit: Visitor) -> Form:

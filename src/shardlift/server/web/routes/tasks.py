@@ -113,8 +113,8 @@ async def _next_links(visit: Visitor, standing: Standing) -> list[Button]:
         alike = [
             one for one in others if one.engine is target.engine and str(one.version) in before - {str(target.version)}
         ]
-        free = sorted((one for one in alike if one.busy_with is None), key=lambda one: one.name)
-        found = await standings.of_clusters(visit.service, free[:_NEXT_MAX])
+        free = [one for one in alike if one.busy_with is None and one.id != task.cluster_id]
+        found = await standings.of_clusters(visit.service, sorted(free, key=lambda one: one.name)[:_NEXT_MAX])
         if well := [one.cluster for one in found if needs_nothing(one) and one.phase is not Phase.STOPPED]:
             url = f"/clusters/{well[0].id}/upgrade?{urlencode({'image': target.reference})}"
             buttons.append(Button(f"Next: {well[0].name}", url, main=True))

@@ -109,13 +109,13 @@ def _of_plan(plan: Plan) -> Iterator[tuple[str, str]]:
     yield "Order", "One node at a time" if most == 1 else f"Up to {most} nodes at a time"
     emptied = plan.strategy.keeps_data and any(node.fresh_data for node in plan.nodes)
     yield "The data of a node", "It is rebuilt from the other copies" if emptied else STRATEGIES[plan.strategy][0]
+    if zones := sorted({node.to_zone for node in plan.nodes if node.to_zone}):
+        yield "New zone" if len(zones) == 1 else "New zones", ", ".join(zones)
 
 
 def _of_policy(policy: Policy) -> Iterator[tuple[str, str]]:
     if policy.operated:
         yield "Work on the hosts", "An operator runs the commands" if policy.by_hand else "Your host command does it"
-    if zones := sorted({node.to_zone for node in task.plan.nodes if node.to_zone}):
-        yield "New zone" if len(zones) == 1 else "New zones", ", ".join(zones)
     yield "Maintenance window", " or ".join(map(str, policy.windows)) or "None: at any time"
     yield "Gates", _limits(policy) or "None"
 

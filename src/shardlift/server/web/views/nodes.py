@@ -201,7 +201,7 @@ def _zones(standing: Standing, lanes: Sequence[Lane]) -> tuple[tuple[Zone, ...],
 
 
 def own_numbers(names: Iterable[str]) -> dict[str, str]:
-    """Return the number by which each name differs from similar ones: 32 for `es-032.dc1`. Empty without a short one."""
+    """Return the number by which each name differs from similar ones, if it is short: 32 for `es-032.dc1`."""
     alike: dict[str, dict[str, list[str]]] = {}
     for name in names:
         alike.setdefault(_DIGITS.sub("0", name), {})[name] = _DIGITS.findall(name)

@@ -60,7 +60,7 @@ class Row:
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """Clusters of one project and one release that need nothing. `newer`: where they can go. They have one project."""
+    """Clusters of one project and one release that need nothing. `newer`: where they can go."""
 
     release: str
     newer: Image | None
