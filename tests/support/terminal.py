@@ -21,7 +21,7 @@ from rich.text import Text
 # A live view moves the cursor up and erases lines before it draws them again.
 _REDRAWN = re.compile(r"((?:\r?\x1b\[(?:1A|2K))+)")
 _CURSOR = re.compile(r"\x1b\[\?25[hl]")
-_TO_COPY = re.compile(r" *(?:\S+|(?:shardlift|sudo|export|ssh|curl|GET|PUT|POST|DELETE) .*)")
+_TO_COPY = re.compile(r"[ #]*(?:\S+|\S*`[^`]+`\S*|(?:shardlift|sudo|export|ssh|curl|GET|PUT|POST|DELETE) .*)")
 _SILENCE_S = 120
 
 

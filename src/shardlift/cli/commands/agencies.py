@@ -8,7 +8,7 @@ import typer
 
 from shardlift.cli.commands.clusters import Project
 from shardlift.cli.connection.session import client_of
-from shardlift.cli.display.output import AsJson, print_fields, print_json, print_table, say
+from shardlift.cli.display.output import AsJson, answer, print_json, print_table, say
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -32,7 +32,7 @@ def create(
     if as_json:
         print_json(made)
     else:
-        print_fields({"name": made["name"], "actions": made["actions"]})
+        answer(f"The agency {made['name']} allows {', '.join(made['actions'])}.")
     if len(agencies) == 1:
         say("this is the first agency of the project: from now on, each CSS request must name an agency that allows it")
 
@@ -55,6 +55,6 @@ def delete(context: typer.Context, name: Name, project: Project = None, as_json:
     if as_json:
         print_json({"name": name, "status": "deleted"})
     else:
-        print_fields({"name": name, "status": "deleted"})
+        answer(f"The agency {name} is deleted.")
     if not left["agencies"]:
         say("this was the last agency of the project: from now on, requests may name any")

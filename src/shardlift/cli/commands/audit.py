@@ -12,12 +12,14 @@ import typer
 
 from shardlift.cli.commands.clusters import Project
 from shardlift.cli.connection.session import client_of
-from shardlift.cli.display.output import AsJson, print_json, print_table, say
+from shardlift.cli.display.output import AsJson, answer, print_json, print_table, say
 from shardlift.config.reading import TEXT_MAX_BYTES
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.text.readable import moment
 
 app = typer.Typer(no_args_is_help=True)
+
+_ID_SHOWN = 8  # commands take the start of an id
 
 
 @app.command("list")
@@ -41,12 +43,13 @@ def list_(
             row["address"],
             row["action"],
             names.get(row["cluster_id"]) or row["subject"] or row["cluster_id"],
-            row["task_id"],
+            (row["task_id"] or "")[:_ID_SHOWN],
             f"{row['outcome']} {row['code']}".strip(),
         )
         for row in found["records"]
     ]
-    print_table(["AT", "WHO", "ADDRESS", "ACTION", "OF", "TASK", "OUTCOME"], rows, empty="nothing is recorded yet")
+    columns = ["AT", "WHO", "ADDRESS", "ACTION", "OF", "TASK", "OUTCOME"]
+    print_table(columns, rows, empty="nothing is recorded yet", drop=["ADDRESS", "TASK"])
 
 
 @app.command("verify")
@@ -85,7 +88,7 @@ def verify(
     if as_json:
         print_json(found)
     elif found["records"]:
-        typer.echo(f"all {found['records']} records fit their digests; the newest is record {found['newest_id']}")
+        answer(f"all {found['records']} records fit their digests; the newest is record {found['newest_id']}")
     else:
         say("nothing is recorded yet")
 

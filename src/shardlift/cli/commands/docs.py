@@ -8,7 +8,8 @@ from typing import Annotated
 
 import typer
 
-from shardlift.cli.display.output import AsJson, print_json, print_table, say
+from shardlift.cli.display.manual import print_page
+from shardlift.cli.display.output import AsJson, print_json, print_table, say, stdout
 from shardlift.errors import NotFoundError
 
 _PACKAGE = Path(__file__).parents[2]
@@ -36,6 +37,8 @@ def docs(
     text = find(known, page)
     if as_json:
         print_json({"page": page, "text": text})
+    elif (console := stdout()).is_terminal:
+        print_page(_COMMENT.sub("", text), console)
     else:
         typer.echo(_COMMENT.sub("", text))
 

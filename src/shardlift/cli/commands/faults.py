@@ -15,11 +15,13 @@ from shardlift.errors import UsageError, wrong_value
 from shardlift.model import FaultKind
 from shardlift.model.values import WrongValueError
 from shardlift.model.values.numbers import duration
-from shardlift.text.readable import counted, moment
+from shardlift.text.readable import counted
 
 app = typer.Typer(no_args_is_help=True, help="Faults of simulated clusters.")
 
 ClusterRef = Annotated[str, typer.Argument(help="Name or id of a simulated cluster.", autocompletion=cluster_names)]
+
+_QUIET = {"cluster_id", "added_at"}
 
 
 @app.command("add")
@@ -63,8 +65,8 @@ def add(
     if as_json:
         print_json(added)
         return
-    shown = {name: value for name, value in added.items() if value not in (None, False)}
-    print_fields(shown | {"added_at": moment(added["added_at"])})
+    shown = {name: value for name, value in added.items() if value is not False and name not in _QUIET}
+    print_fields(shown)
 
 
 @app.command("list")

@@ -76,11 +76,12 @@ def sudoers(
     if as_json:
         print_json({"line": line, "commands": commands})
         return
-    typer.echo(f"# This line is as good as root, because the agent installs packages. Protect the SSH key of {user}.")
+    typer.echo("# This line is as good as root, because the agent installs packages.")
+    typer.echo(f"# Protect the SSH key of {user}.")
     typer.echo("# Run these commands for each HOST, as a user who may use sudo there:")
     for line_of_shell in commands:
         typer.echo(f"#   {line_of_shell}")
-    typer.echo(f"# Only if sudo requires a terminal there, also add: Defaults:{user} !requiretty")
+    typer.echo(f"# Only if sudo requires a terminal, also add: Defaults:{user} !requiretty")
     typer.echo(line)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from pathlib import Path
 from typing import Annotated
 
@@ -23,19 +24,20 @@ def list_(context: typer.Context, as_json: AsJson = False) -> None:
     if as_json:
         print_json(found)
         return
+    references = Counter(one["reference"] for one in found["images"])  # only its name tells one of several apart
     rows = [
         (
             one["reference"],
-            one["released"] or "-",
-            one["name"],
+            one["released"],
+            one["name"] if references[one["reference"]] > 1 else "",
             one["java"],
             size(one["size_bytes"]),
-            _yes(one["pulled"]),
-            one["image_id"],
+            "yes" if one["pulled"] else "",
         )
         for one in found["images"]
     ]
-    print_table(["IMAGE", "RELEASED", "NAME", "JAVA", "SIZE", "PULLED", "ID"], rows, empty="the catalogue is empty")
+    columns = ["IMAGE", "RELEASED", "NAME", "JAVA", "SIZE", "PULLED"]
+    print_table(columns, rows, empty="the catalogue is empty", drop=["JAVA", "SIZE"])
 
 
 @app.command("pull")

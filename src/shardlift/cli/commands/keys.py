@@ -9,7 +9,7 @@ import typer
 from shardlift.cli.commands.clusters import Project
 from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import client_of, session_of, stored_credentials
-from shardlift.cli.display.output import AsJson, print_fields, print_json, print_table, say
+from shardlift.cli.display.output import AsJson, answer, print_fields, print_json, print_table, say
 from shardlift.text.readable import duration, moment
 
 app = typer.Typer(no_args_is_help=True)
@@ -49,7 +49,8 @@ def list_(context: typer.Context, project: Project = None, as_json: AsJson = Fal
         )
         for one in found["keys"]
     ]
-    print_table(["AK", "NAME", "PROJECT", "RIGHTS", "CREATED", "LAST USED", "OLD SECRET UNTIL"], rows, empty="no key")
+    columns = ["AK", "NAME", "PROJECT", "RIGHTS", "CREATED", "LAST USED", "OLD SECRET UNTIL"]
+    print_table(columns, rows, empty="no key", drop=["CREATED", "LAST USED"])
 
 
 @app.command("rotate")
@@ -85,7 +86,7 @@ def revoke(
     if as_json:
         print_json({"ak": gone["ak"], "project_id": gone["project_id"], "status": "revoked"})
     else:
-        print_fields({"ak": gone["ak"], "project": gone["project"], "status": "revoked"})
+        answer(f"The key {gone['ak']} of project {gone['project']} is revoked.")
     profile = stored_credentials(session_of(context).folder)
     if profile is not None and profile.ak == ak:
         say("the profile of this home used this key, so `shardlift credentials` shows a key that is no longer valid")
@@ -118,4 +119,4 @@ def _print(document: Document, *, as_json: bool) -> None:
     if as_json:
         print_json(document)
     else:
-        print_fields(document)
+        print_fields({name: value for name, value in document.items() if value is not False})

@@ -41,6 +41,11 @@ def print_json(document: Mapping[str, object]) -> None:
     sys.stdout.write(json.dumps(document, indent=2, default=str) + "\n")
 
 
+def answer(sentence: str) -> None:
+    """Print a result that needs only a sentence."""
+    Sheet(stdout()).text(sentence).print()
+
+
 def print_fields(fields: Mapping[str, object]) -> None:
     """One `name  value` line for each value that is not empty."""
     Sheet(stdout()).fields(fields).print()

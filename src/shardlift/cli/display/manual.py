@@ -1,0 +1,44 @@
+"""A page of the manual, filled anew for a terminal. Rich's own Markdown would break the commands in it."""
+
+from __future__ import annotations
+
+import re
+
+from rich.console import Console
+
+from shardlift.cli.display.layout import Sheet
+
+_WIDTH_MAX = 120  # that of the source
+_ITEM = re.compile(r"(?:-|\d++\.) ")
+_CELL_END = re.compile(r"(?<!\\)\|")
+
+
+def print_page(page: str, console: Console) -> None:
+    """Print Markdown as it is written, but for the ends of its lines."""
+    sheet = Sheet(console, prose=True)
+    sheet.width = min(sheet.width, _WIDTH_MAX)
+    for at, part in enumerate(page.split("```")):
+        if at % 2:
+            for line in part.rstrip().splitlines()[1:]:  # the first names its language
+                sheet.command(line)
+        else:
+            for block in filter(str.strip, part.split("\n\n")):
+                _add_block(sheet.blank(), block.strip().splitlines())
+        sheet.blank()
+    sheet.print()
+
+
+def _add_block(sheet: Sheet, lines: list[str]) -> None:
+    if lines[0].startswith("|"):
+        head, _, *rows = ([cell.strip() for cell in _CELL_END.split(line)[1:-1]] for line in lines)
+        sheet.table(head, rows)
+        return
+    paragraphs: list[str] = []
+    for line in lines:
+        if not paragraphs or _ITEM.match(line) or paragraphs[-1].startswith("#"):
+            paragraphs.append(line)
+        else:
+            paragraphs[-1] += f" {line.strip()}"
+    for words in paragraphs:
+        lead = item[0] if (item := _ITEM.match(words)) else ""
+        sheet.text(words.removeprefix(lead), lead=lead, style="bold" if words.startswith("#") else "")
