@@ -8,7 +8,7 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TypeVar
 
@@ -34,14 +34,16 @@ QUICK_BOOT = "-XX:TieredStopAtLevel=1 -XX:-AlwaysPreTouch"
 TERMINATED = 143
 
 
-def run_demo(options: DemoOptions, *, as_json: bool) -> int:
-    """Run the demo and show its result. Returns 0 if no document was lost and every node runs the target, else 1."""
-    console = Console(stderr=True, highlight=False, soft_wrap=True)
+def run_demo(options: DemoOptions, remark: Callable[[str, str], None], *, as_json: bool) -> int:
+    """Run the demo and show its result. Returns 0 if no document was lost and every node runs the target, else 1.
+
+    `remark`: prints a text behind its time.
+    """
     begin = time.monotonic()
     os.environ.setdefault("SHARDLIFT_JVM_OPTIONS", QUICK_BOOT)  # also for the server of the demo
 
     def say(text: str) -> None:
-        console.print(Text(f"[{time.monotonic() - begin:6.1f} s] {text}"))
+        remark(text, f"[{time.monotonic() - begin:6.1f} s] ")
 
     try:
         report = asyncio.run(ended_in_order(_demo(options, say)))
@@ -130,4 +132,4 @@ def _show(report: Report, say: Say, *, as_json: bool) -> None:
         table.add_row(words, f"{value:,}" if isinstance(value, int) else str(value))
     console = Console(highlight=False)
     console.print(table)
-    console.print(Text(report.sentence, style="bold"), soft_wrap=True)
+    console.print(Text(report.sentence, style="bold"), soft_wrap=not console.is_terminal)

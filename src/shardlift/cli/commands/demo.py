@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from shardlift.cli.connection.session import refuse_url
-from shardlift.cli.display.output import AsJson
+from shardlift.cli.display.output import AsJson, say
 from shardlift.model import Strategy
 from shardlift.model.values.releases import release
 
@@ -33,4 +33,4 @@ def demo(
     configure_logs()
     source, target = release(source), release(target)
     options = DemoOptions(source=source, target=target, nodes=nodes, documents=docs, strategy=strategy, keep=keep)
-    raise typer.Exit(run_demo(options, as_json=as_json))
+    raise typer.Exit(run_demo(options, say, as_json=as_json))

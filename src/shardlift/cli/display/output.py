@@ -71,9 +71,9 @@ def print_findings(findings: Iterable[Mapping[str, str]], where: str = "", conso
     sheet.print()
 
 
-def say(text: str) -> None:
+def say(text: str, lead: str = "") -> None:
     """Print a remark for the person at the terminal, on stderr."""
-    _message(Sheet(stderr()), text).print()
+    _message(Sheet(stderr()), text, lead).print()
 
 
 def _message(sheet: Sheet, text: str, lead: Text | str = "") -> Sheet:

@@ -114,8 +114,7 @@ def _label(name: str, parameter: Any) -> str:
     """Return `CLUSTER`, `--watch`, `--canary, --no-canary` or `--to VERSION`."""
     first = str(parameter.opts[0])
     if not _is_option(parameter):
-        many = parameter.nargs < 0
-        return f"{first.upper().removesuffix('S')}..." if many else first.upper()
+        return str(parameter.metavar or first.upper()).replace("[", "").replace("]", "")
     spellings = ", ".join((*parameter.opts, *parameter.secondary_opts))
     if parameter.is_flag:
         return spellings
