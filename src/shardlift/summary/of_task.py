@@ -69,6 +69,15 @@ def ends_in_s(standing: Standing) -> float | None:
     return standing.eta.left_s if known and standing.eta is not None and not asks else None
 
 
+def result_of(standing: Standing) -> str:
+    """Return what a success has achieved. It continues the name of the cluster."""
+    task, target = standing.task, standing.target
+    assert task is not None, "the caller has looked"
+    new = "the new release" if target is None else release(target.engine, target.version)
+    upgraded = f"{'went to' if standing.superseded else 'runs'} {new}"
+    return _RESULTS.get(task.kind, upgraded).format(count(len(task.total), "node"))
+
+
 @dataclass(frozen=True)
 class _Teller:
     """Says each phase of one task."""
@@ -375,7 +384,7 @@ class _Teller:
     def done(self) -> Summary:
         standing, task, series = self.standing, self.task, self.standing.series
         nodes, total = count(len(task.total), "node"), series.total
-        result = _RESULTS.get(task.kind, f"{'went to' if standing.superseded else 'runs'} {self._target}").format(nodes)
+        result = result_of(standing)
         refused = total.refused if total is not None and total != Served() else None
         if refused is not None and (refused or series.is_whole):
             result += f". Nodes refused {count(refused, 'request')}" if refused else ". No request was refused"

@@ -25,7 +25,7 @@ if TYPE_CHECKING:  # at run time they are imported where they are needed: most c
     from shardlift.model.requests import Credentials
 
 HERE = (
-    "no `shardlift serve` runs on this home, so this command does the work itself."
+    "no server runs on this home, so this command does the work itself."
     " If you close the terminal, the work stops, even while a node is down"
 )
 _USUAL_VARIABLES = {"SHARDLIFT_HOME", "SHARDLIFT_URL", "SHARDLIFT_TOKEN", "SHARDLIFT_CLUSTER_PASSWORD"}

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import Session
 from shardlift.cli.display.output import say
-from shardlift.cli.display.progress import changes, task_view
+from shardlift.cli.display.following import Followed
+from shardlift.cli.display.screen import Screen, can_redraw
+from shardlift.cli.display.task_log import TaskLog
+from shardlift.cli.display.task_view import TaskView
 from shardlift.errors import ShardliftError
-from shardlift.model import StepStatus, TaskStatus
+from shardlift.model import TaskStatus
 from shardlift.model.job import JobKind
 from shardlift.model.wait import FOR_PEOPLE
 from shardlift.summary.phase import Absence
@@ -26,7 +29,7 @@ def working(session: Session, cluster_id: str, *, path: bool = False) -> Iterato
         except KeyboardInterrupt:
             if not session.served():
                 with suppress(ShardliftError):  # `what_is_left` names the nodes
-                    _bring_back(session.client(), cluster_id)
+                    _bring_back(session, cluster_id)
             raise
 
 
@@ -45,19 +48,22 @@ def what_is_left(session: Session, cluster_id: str | None, command: str, end: st
     )
 
 
-def _bring_back(client: Client, cluster_id: str) -> None:
+def _bring_back(session: Session, cluster_id: str) -> None:
     """Follow the task until its nodes are in the cluster again, or until that needs a person."""
+    client = session.client()
     for task in _newest(client, cluster_id):
         names = _away(task)
         if not names:
             return
         say(f"Shardlift first brings {some(names)} back into the cluster. Press Ctrl-C again to stop at once")
-        seen = {(row["node"], row["order"]) for row in task["steps"] if row["status"] == StepStatus.SUCCESS}
-        with task_view() as view:
-            for now in changes(client, task, rest=False):
-                view.show({**now, "steps": [row for row in now["steps"] if (row["node"], row["order"]) not in seen]})
-                if not _away(now):
-                    return
+        # No summary and no rest: the work goes on meanwhile, and must not reach the next node.
+        followed = Followed(task)
+        lines = None if can_redraw() else TaskLog(followed, verbose=session.verbose)
+        with nullcontext() if lines else Screen(TaskView(followed).draw):
+            while _away(followed.task):
+                followed.wait(client, rest=False)
+                if lines:
+                    lines.show()
 
 
 def _newest(client: Client, cluster_id: str) -> list[Document]:

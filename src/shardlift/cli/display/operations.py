@@ -2,32 +2,30 @@
 
 from __future__ import annotations
 
+import time
+from contextlib import nullcontext
+
 from shardlift.cli.connection.client import Client, Document
-from shardlift.cli.display.output import say, stderr
+from shardlift.cli.display.layout import Sheet
+from shardlift.cli.display.screen import Screen, bar, can_redraw, log, row, spinner
+from shardlift.text.readable import duration, size
 from shardlift.errors import ShardliftError, error_of
 from shardlift.hosts.kinds import kind_of
 from shardlift.model.values.releases import release
 
 _WAIT_S = 1
+_LINES_MAX = 4  # in a log, for the progress of one stage
 
 
 def finished(client: Client, operation: Document) -> Document:
-    """Show the stages of an operation, with a progress bar for bytes or documents. Raises the error that ended it."""
-    from rich.progress import Progress  # noqa: PLC0415 - slow to import, and only needed for long work
-
-    said = barred = ""
-    with Progress(console=stderr()) as bars:
-        bar = bars.add_task("", visible=False)
+    """Show the stages of an operation, with a bar for bytes or documents. Raises the error that ended it."""
+    redraws, said, begun_s = can_redraw(), ("", 0), time.monotonic()
+    with Screen(lambda sheet: _draw(sheet, operation, begun_s)) if redraws else nullcontext():
         while True:  # the application gives each operation an end
-            stage = operation["stage"]
-            done, total = _counted(operation)
-            if done is not None:
-                if stage != barred:
-                    bar, barred = bars.add_task(stage), stage
-                bars.update(bar, completed=done, total=total)
-            elif stage not in {said, barred}:
-                said = stage
-                say(f"{said} ...")
+            stage, (part, amount) = operation["stage"], _counted(operation)
+            if not redraws and stage and (now := (stage, int((part or 0) * _LINES_MAX))) != said:
+                said = now
+                log(f"{stage}: {amount}" if part else f"{stage} ...")
             if operation["status"] != "RUNNING":
                 break
             operation = client.get("operations", operation["operation_id"], wait_s=_WAIT_S)
@@ -36,10 +34,22 @@ def finished(client: Client, operation: Document) -> Document:
     return operation
 
 
-def _counted(operation: Document) -> tuple[int | None, int | None]:
-    """Return how much is done, and of how much, in bytes or documents."""
-    kind = "bytes" if operation["done_bytes"] is not None else "documents"
-    return operation[f"done_{kind}"], operation[f"total_{kind}"]
+def _draw(sheet: Sheet, operation: Document, begun_s: float) -> None:
+    part, amount = _counted(operation)
+    words = f"{operation['stage']}: {amount}" if amount and part is None else operation["stage"]
+    row(sheet, spinner(sheet), "", words, duration(time.monotonic() - begun_s), indent=0)
+    if part is not None:
+        bar(sheet, part, amount)
+
+
+def _counted(operation: Document) -> tuple[float | None, str]:
+    """Return the part that is done, None if the whole is unknown, and the same in bytes or documents."""
+    in_bytes = operation["done_bytes"] is not None
+    done, total = (operation[f"{one}_{'bytes' if in_bytes else 'documents'}"] for one in ("done", "total"))
+    if done is None:
+        return None, ""
+    amount = " of ".join(size(one) if in_bytes else f"{one:,}" for one in ((done, total) if total else (done,)))
+    return done / total if total else None, amount if in_bytes else f"{amount} documents"
 
 
 def pull_for(client: Client, cluster: str, image: str) -> None:

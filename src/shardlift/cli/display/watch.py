@@ -2,88 +2,218 @@
 
 from __future__ import annotations
 
+import math
+import time
+from contextlib import nullcontext
+
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import HERE, Session, next_step
+from shardlift.cli.display.following import Followed
 from shardlift.cli.display.interruption import what_is_left, working
-from shardlift.cli.display.output import print_json, say
-from shardlift.cli.display.progress import follow, task_view
-from shardlift.model import TaskStatus, UpgradePathStatus
+from shardlift.cli.display.keys import listening
+from shardlift.cli.display.layout import Sheet
+from shardlift.cli.display.output import print_json, say, stderr, stdout
+from shardlift.cli.display.questions import at_terminal
+from shardlift.cli.display.screen import Screen, bar, can_redraw, log
+from shardlift.cli.display.task_log import TaskLog
+from shardlift.cli.display.task_view import QUESTION, TaskView, after_verdict, next_steps, of_cluster, verdict
+from shardlift.errors import ShardliftError
+from shardlift.model import TaskStatus, UpgradePathStatus, WaitKind
 from shardlift.model.wait import FOR_PEOPLE
 from shardlift.text.printed import command
 
 INTERRUPTED = 130
-_LOOK_S = 1.0
+_LOOK_S, _KEY_S, _ASKING_S, _PATH_SUMMARY_S = 1.0, 0.1, 2.0, 10.0
 
 
-def watch_task(session: Session, task_id: str, *, as_json: bool) -> int:
-    """Follow the task to its end, and run it if no server does.
+def watch_task(session: Session, task_id: str, *, as_json: bool, since: int | None = None) -> int:
+    """Follow the task to its end, and run it if no server does. `since`: the last revision that the person knows.
 
     Returns 0 if the task succeeded, 1 if not, and 130 after Ctrl-C.
     """
     client, cluster_id = session.client(), None
     try:
-        task = client.get("tasks", task_id)
-        cluster_id = task["cluster_id"]
-        if task["status"] == TaskStatus.RUNNING and not session.served():
+        followed = Followed(client.get("tasks", task_id, summary=True))
+        cluster_id, task_id = followed.task["cluster_id"], followed.task["task_id"]
+        if followed.runs and not session.served():
             say(HERE)
-        with working(session, cluster_id), task_view() as view:
-            task = follow(client, task, view)
+        with working(session, followed.task["cluster_id"]):
+            _Watcher(session, followed, since, may_ask=not as_json).follow()
     except KeyboardInterrupt:
         again, end = command("shardlift task watch {}", task_id), command("shardlift task abort {} --watch", task_id)
         say(what_is_left(session, cluster_id, again, end))
         return INTERRUPTED
+    _print_end(followed)
     if as_json:
-        print_json(task)
-    elif task["status"] == TaskStatus.FAILED and not task["aborting"]:
-        again, end = (command("shardlift task {} {}", verb, task_id) for verb in ("retry", "abort"))
-        say(f"remedy: fix the cause, then run `{again}`, or `{end}`")
-    return 0 if task["status"] == TaskStatus.SUCCESS else 1
+        print_json(followed.whole())
+    return 0 if followed.task["status"] == TaskStatus.SUCCESS else 1
 
 
-def watch_upgrade_path(session: Session, ref: str, *, as_json: bool) -> int:
-    """Follow the tasks of an upgrade path to its end, and run them if no server does.
+class _Watcher:
+    """Shows one task until it ends: as a view that redraws itself, or as a log."""
+
+    def __init__(
+        self, session: Session, followed: Followed, since: int | None, *, may_ask: bool, hop: str = ""
+    ) -> None:
+        self._client, self._followed = session.client(), followed
+        self._may_ask = may_ask and at_terminal()
+        self._view = TaskView(followed, hop)
+        self._screen = Screen(self._view.draw) if can_redraw() and followed.runs else None
+        logs = (session.verbose or not can_redraw()) and (followed.runs or since is not None)
+        self._log = TaskLog(followed, verbose=session.verbose, since=since) if logs else None
+
+    def follow(self) -> None:
+        followed = self._followed
+        if self._log:
+            self._log.begin()
+        with self._screen or nullcontext():
+            self._show()
+            while followed.runs:  # ends with the task; its sub-steps are bounded in time
+                if self._may_ask and followed.waits_for_people == WaitKind.APPROVAL:
+                    self._ask()
+                elif self._screen:
+                    followed.wait(self._client, wait_s=max(math.ceil(followed.summary_in_s()), 1))
+                else:
+                    followed.wait(self._client)
+                self._show()
+
+    def _show(self) -> None:
+        followed = self._followed
+        if (self._screen or not followed.runs) and not followed.summary_in_s():
+            followed.ask_summary(self._client)
+        if self._log:
+            self._log.show()
+        else:
+            followed.take_changes()
+
+    def _ask(self) -> None:
+        """Ask until the wait for the approval ends, by a key here or by somebody else."""
+        followed, look_s = self._followed, time.monotonic() + _ASKING_S
+        with listening() as keys:
+            while followed.waits_for_people == WaitKind.APPROVAL and not keys.says_yes():
+                self._set_question(is_open=keys.ready)
+                self._client.sleep(_KEY_S)
+                if time.monotonic() > look_s:
+                    followed.wait(self._client, rest=False, wait_s=0)
+                    self._show()
+                    look_s = time.monotonic() + _ASKING_S
+        self._set_question(is_open=False)
+        if followed.waits_for_people == WaitKind.APPROVAL:
+            try:
+                followed.update(self._client.post("tasks", followed.task["task_id"], "approve"))
+            except ShardliftError as error:  # somebody else may just have ended the task
+                say(f"not approved: {error.message}")
+                followed.wait(self._client, rest=False, wait_s=0)
+
+    def _set_question(self, *, is_open: bool) -> None:
+        if is_open != self._view.asks:
+            self._view.asks = is_open
+            if self._screen:
+                self._screen.refresh()
+            elif is_open:
+                say(QUESTION)
+
+
+def _print_end(followed: Followed, hop: str = "") -> None:
+    sheet, (state, sentence), name = Sheet(stderr()), verdict(followed), followed.task["task_id"]
+    _headline(sheet, state, f"{hop}: {sentence}" if hop else sentence)
+    retry, abort = command("shardlift task retry {} --watch", name), command("shardlift task abort {}", name)
+    after_verdict(sheet, followed, retry, abort)
+    sheet.print()
+
+
+def _headline(sheet: Sheet, state: str, sentence: str) -> None:
+    if can_redraw():
+        sheet.headline(state, sentence)
+    else:
+        log(sentence)
+
+
+def watch_upgrade_path(session: Session, ref: str, *, as_json: bool, is_new: bool = False) -> int:
+    """Follow the tasks of an upgrade path to its end, and run them if no server does. `is_new`: it has just begun.
 
     Returns 0 if it succeeded, 130 after Ctrl-C, and else 1, also if the upgrade path waits for a person.
     """
-    client = session.client()
+    client, again = session.client(), command("shardlift route watch {}", ref)
     try:
         path = client.get("clusters", ref, "route")
         if path["status"] == UpgradePathStatus.RUNNING and not session.served():
             say(HERE)
         with working(session, path["cluster_id"], path=True):
-            path = _follow_hops(client, path)
+            path = _follow_hops(session, path, may_ask=not as_json, is_new=is_new)
+        _print_end_of_path(client, ref, path)
     except KeyboardInterrupt:
-        follow_it = command("shardlift route watch {}", ref)
-        say(what_is_left(session, ref, follow_it, f"{command('shardlift route abort {}', ref)}; {follow_it}"))
+        say(what_is_left(session, ref, again, f"{command('shardlift route abort {}', ref)}; {again}"))
         return INTERRUPTED
-    from shardlift.cli.commands.upgrade_paths import print_upgrade_path  # noqa: PLC0415 - that module imports this one
+    if as_json or not (can_redraw() and stdout().is_terminal):  # a person has just seen all hops
+        from shardlift.cli.commands.upgrade_paths import print_upgrade_path  # noqa: PLC0415 - it imports this module
 
-    print_upgrade_path(path, as_json=as_json)
+        print_upgrade_path(path, as_json=as_json)
     if path["status"] == UpgradePathStatus.RUNNING:
-        say("the upgrade path waits for you: follow the remedy under `waits for`")
-        say(next_step(session, command("shardlift route watch {}", ref)))
+        say(next_step(session, again))
     return 0 if path["status"] == UpgradePathStatus.SUCCESS else 1
 
 
-def _follow_hops(client: Client, path: Document) -> Document:
+def _follow_hops(session: Session, path: Document, *, may_ask: bool, is_new: bool) -> Document:
     """Show each hop's task. Return the path once it has ended or waits for a person."""
-    shown, said = -1, ""
-    # The task of an aborted path still runs to its next safe point. Each task is bounded in time.
-    while any(one["status"] == UpgradePathStatus.RUNNING for one in (path, *path["hops"])):
-        hop = path["hops"][path["hop"] - 1] if path["hop"] else None
-        if hop is not None and path["hop"] != shown:
-            shown = path["hop"]
-            say(f"hop {path['hop']} of {path['hops_total']}: task {hop['task_id']}")
-            with task_view() as view:
-                follow(client, client.get("tasks", hop["task_id"]), view)
-        elif path["waits"] is not None and path["waits"]["kind"] not in FOR_PEOPLE:
-            if path["waiting_for"] != said:
-                said = path["waiting_for"]
-                say(said)
-            client.sleep(_LOOK_S)
-        elif path["waiting_for"] is not None and (hop is None or hop["status"] != TaskStatus.RUNNING):
-            break
-        else:
-            client.sleep(_LOOK_S)
+    client, known = session.client(), 0 if is_new else path["hop"]
+    shown = known if known and path["hops"][known - 1]["status"] == TaskStatus.SUCCESS else max(known - 1, 0)
+    while True:  # ends with the path; each task is bounded in time
+        path = _wait_for_hop(client, path, shown)
+        if path["hop"] <= shown:
+            return path
+        shown += 1
+        followed = Followed(client.get("tasks", path["hops"][shown - 1]["task_id"], summary=True))
+        hop = f"hop {shown} of {path['hops_total']}"
+        _Watcher(session, followed, 0 if shown > known else None, may_ask=may_ask, hop=hop).follow()
+        _print_end(followed, hop)
         path = client.get("clusters", path["cluster_id"], "route")
+
+
+def _goes_on(path: Document, shown: int) -> bool:
+    """Return whether the path is between two hops, and comes further without a person."""
+    for_people = path["waits"]["kind"] in FOR_PEOPLE if path.get("waits") else path["waiting_for"] is not None
+    return path["status"] == UpgradePathStatus.RUNNING and path["hop"] <= shown and not for_people
+
+
+def _wait_for_hop(client: Client, path: Document, shown: int) -> Document:
+    if not _goes_on(path, shown):
+        return path
+    told: Document = {}
+    said, told_s, redraws = None, -math.inf, can_redraw()
+    with Screen(lambda sheet: _draw_path(sheet, told)) if redraws else nullcontext():
+        while _goes_on(path, shown):
+            changed, said = path["waiting_for"] != said, path["waiting_for"]
+            if redraws and (changed or time.monotonic() > told_s + _PATH_SUMMARY_S):
+                told, told_s = client.get("clusters", path["cluster_id"], "route", summary=True), time.monotonic()
+            elif changed and said:
+                log(f"waits for {said}")
+            client.sleep(_LOOK_S)
+            path = client.get("clusters", path["cluster_id"], "route")
     return path
+
+
+def _draw_path(sheet: Sheet, path: Document) -> None:
+    if summary := path.get("summary"):
+        sheet.headline(summary["state"], summary["sentence"])
+        bar(sheet, path["hop"] / path["hops_total"], f"{path['hop']} of {path['hops_total']} hops")
+        sheet.blank().text(summary["detail"], indent=2).blank()
+        of_cluster(sheet, path["live"])
+    elif path.get("waiting_for"):
+        sheet.headline("waiting", f"The upgrade path waits for {path['waiting_for']}")
+
+
+def _print_end_of_path(client: Client, ref: str, path: Document) -> None:
+    sheet, hops = Sheet(stderr()), path["hops"]
+    done = sum(hop["status"] == TaskStatus.SUCCESS for hop in hops)
+    if path["status"] == UpgradePathStatus.SUCCESS:
+        _headline(sheet, "ok", f"{ref} has reached {hops[-1]['to'] or hops[-1]['image_id']}: all hops are done.")
+    elif path["status"] != UpgradePathStatus.RUNNING:
+        _headline(sheet, "warn", f"The upgrade path of {ref} has ended after {done} of {len(hops)} hops.")
+    elif done == path["hop"]:  # a hop that has failed has said what to do
+        if summary := client.get("clusters", path["cluster_id"], "route", summary=True).get("summary"):
+            _headline(sheet, summary["state"], f"{summary['sentence']}.")
+            next_steps(sheet.text(summary["detail"], indent=2), summary)
+        else:
+            _headline(sheet, "needs_operator", f"The upgrade path waits for {path['waiting_for']}")
+    sheet.print()

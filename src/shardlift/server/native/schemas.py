@@ -316,6 +316,19 @@ class SummaryDocument(Document):
     actions: list[OfferDocument] = Field(description="What an operator can request besides")
 
 
+class LiveDocument(Document):
+    """What `--watch` shows around a summary. Its texts are for people, may change, and may be empty."""
+
+    cluster: Text = Field(description="Name of the cluster")
+    title: Text = Field(description="What the task does", examples=["upgrade to OpenSearch 3.8.0"])
+    version: Text = Field(description="The version that an upgrade leads to")
+    health: Text = Field(description="The health of the cluster, with its reason")
+    clients: Text = Field(description="What clients notice")
+    releases: Text = Field(description="Which nodes run which version, if they differ")
+    result: Text = Field(description="A success in one sentence, without its full stop")
+    notes: Text = Field(description="At the end: what `fail_message` says besides the cause")
+
+
 class NowDocument(Document):
     """A cluster in one line of a list."""
 

@@ -1,0 +1,125 @@
+"""Keeps a task up to date for a view, at a cost for the server that does not depend on how fast the task changes."""
+
+from __future__ import annotations
+
+import math
+import time
+from datetime import UTC, datetime
+
+from shardlift.cli.connection.client import Client, Document
+from shardlift.errors import ShardliftError
+from shardlift.model import StepStatus, SubStep, TaskStatus
+from shardlift.model.task import WORK_DONE_AT
+from shardlift.model.wait import FOR_PEOPLE
+from shardlift.text.readable import duration
+
+_WAIT_S, _SUMMARY_S = 10, 5
+# The server needs time for each node to compute an ETA, more for a summary, and does the upgrade with the same thread.
+_REST_PER_NODE_S, _REST_MAX_S, _SUMMARY_PER_NODE_S = 0.002, 2.0, 0.02
+
+
+class Followed:
+    """A task as it was last seen. `nodes`: their sub-steps, in plan order.
+
+    `summary` and `live` are empty until they are asked for, and from an older server. Another thread may read all this.
+    """
+
+    def __init__(self, task: Document) -> None:
+        self.task = task
+        self.summary: Document = task.get("summary") or {}
+        self.live: Document = task.get("live") or {}
+        self.nodes: dict[str, list[Document]] = {}
+        for row in task["steps"]:
+            self.nodes.setdefault(row["node"], []).append(row)
+        self._changed: list[Document] = []
+        self._summary_of = self._turn() if self.summary else None
+        self._summary_s = time.monotonic() if self.summary else -math.inf
+
+    @property
+    def runs(self) -> bool:
+        return bool(self.task["status"] == TaskStatus.RUNNING)
+
+    @property
+    def waits_for_people(self) -> str:
+        """Return the kind of a wait that never ends by itself, or an empty text."""
+        kind: str = (self.task.get("waits") or {}).get("kind", "")
+        return kind if kind in FOR_PEOPLE else ""
+
+    def whole(self) -> Document:
+        """Return the task with all its sub-steps."""
+        return self.task | {"steps": [row for rows in self.nodes.values() for row in rows]}
+
+    def take_changes(self) -> list[Document]:
+        """Return the sub-steps that have changed since the last call."""
+        changed, self._changed = self._changed, []
+        return changed
+
+    def update(self, task: Document) -> None:
+        """Take a newer state, which may lack the sub-steps that have not changed."""
+        for row in task["steps"]:
+            rows = self.nodes[row["node"]]
+            at = next(at for at, old in enumerate(rows) if old["order"] == row["order"])
+            if rows[at] != row:
+                rows[at] = row
+                self._changed.append(row)
+        self.task = task
+
+    def wait(self, client: Client, *, rest: bool = True, wait_s: int = _WAIT_S) -> None:
+        """Wait for the next change. `rest`: a large task may change several times in between."""
+        if rest:
+            client.sleep(min(self.task["nodes_total"] * _REST_PER_NODE_S, _REST_MAX_S))
+        self.update(self._ask(client, wait_s=wait_s))
+
+    def summary_in_s(self) -> float:
+        """Return when the summary is due: soon after the task has taken a turn, and else now and then."""
+        rest_s, turn = self.task["nodes_total"] * _SUMMARY_PER_NODE_S, self._turn()
+        if self._summary_of is None or turn[0] != self._summary_of[0]:
+            return 0
+        due_s = self._summary_s + (max(rest_s, _SUMMARY_S) if turn == self._summary_of else rest_s)
+        return max(due_s - time.monotonic(), 0)
+
+    def ask_summary(self, client: Client) -> None:
+        """A view goes on without it if the server cannot make it."""
+        try:
+            task = self._ask(client, wait_s=0, summary=True)
+        except ShardliftError:
+            task = {}
+        self.summary, self.live = task.get("summary") or {}, task.get("live") or self.live
+        if task and self.runs:  # whoever has seen the end keeps it, also if somebody retries the task
+            self.update(task)
+        self._summary_of, self._summary_s = self._turn(), time.monotonic()
+
+    def _ask(self, client: Client, **query: object) -> Document:
+        return client.get(
+            "tasks", self.task["task_id"], after_revision=self.task["revision"], changed_only=True, **query
+        )
+
+    def _turn(self) -> tuple[object, ...]:
+        """Return what changes the summary. The first part concerns a person, and cannot wait."""
+        task = self.task
+        asks = task["waits"]["reason"] if self.waits_for_people else ""
+        urgent = (task["status"], asks, task.get("paused"), task["aborting"])
+        return urgent, task.get("phase"), task["nodes_completed"], task.get("away_nodes")
+
+    def away(self, node: str) -> str:
+        """Return how long a node took from its stop to its start. Empty if a person or a retry came between."""
+        rows = self.nodes[node][SubStep.NODE_SHUTDOWN : SubStep.CLUSTER_REJOIN]
+        by_hand = self.task.get("policy", {}).get("by_hand")
+        if by_hand or not rows or any(row["attempts"] > 1 or row["status"] != StepStatus.SUCCESS for row in rows):
+            return ""
+        return between(rows[0]["begin"], rows[-1]["end"])
+
+
+def is_done(row: Document) -> bool:
+    """The last sub-step of a task is RUNNING until the task ends."""
+    return row["status"] == StepStatus.SUCCESS or (
+        row["status"] == StepStatus.RUNNING and WORK_DONE_AT in row["progress"]
+    )
+
+
+def between(begin: str | None, end: str | None) -> str:
+    """Return the time from one moment of the API to another, or else until now."""
+    if begin is None:
+        return ""
+    last = datetime.fromisoformat(end) if end else datetime.now(UTC)
+    return duration((last - datetime.fromisoformat(begin)).total_seconds())

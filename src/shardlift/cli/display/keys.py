@@ -1,0 +1,73 @@
+"""A question that one key answers, while the command goes on with its work."""
+
+from __future__ import annotations
+
+import os
+import select
+import sys
+import termios
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from shardlift.cli.display.screen import before_signals, in_background
+
+_QUIET_S = 0.5
+_LOCAL_MODES, _CHARACTERS = 3, 6  # places in the attributes of a terminal
+
+
+class Keys:
+    """Reads the terminal of stdin. `ready`: the question may be shown.
+
+    Only a `y` counts that comes alone, after the question and after a moment without keys. So nothing approves that
+    was typed ahead or pasted, and neither does a word that somebody types for the shell.
+    """
+
+    def __init__(self) -> None:
+        self.ready = False
+        self._terminal = sys.stdin.fileno()
+        self._usual: list[Any] | None = None
+        self._last_key_s = 0.0
+
+    def says_yes(self) -> bool:
+        """Look at the keys, without waiting. Call it several times a second."""
+        with suppress(OSError, termios.error):  # the terminal has gone
+            if not in_background(sys.stdin):
+                return self._read()
+        self.ready = False
+        return False
+
+    def _read(self) -> bool:
+        now_s = time.monotonic()
+        if self._usual is None:
+            self._usual, modes = termios.tcgetattr(self._terminal), termios.tcgetattr(self._terminal)
+            modes[_LOCAL_MODES] &= ~(termios.ICANON | termios.ECHO)
+            modes[_CHARACTERS][termios.VMIN], modes[_CHARACTERS][termios.VTIME] = 0, 0
+            termios.tcsetattr(self._terminal, termios.TCSAFLUSH, modes)
+            self.ready, self._last_key_s = False, now_s
+        quiet = now_s - self._last_key_s >= _QUIET_S
+        typed = os.read(self._terminal, 4096) if select.select([self._terminal], [], [], 0)[0] else b""
+        if typed:
+            self._last_key_s = now_s
+            return self.ready and quiet and typed in {b"y", b"Y"}
+        self.ready = self.ready or quiet
+        return False
+
+    def restore(self) -> None:
+        """Give the terminal its modes back. Keys that were meant for the question do not reach the shell."""
+        usual, self._usual, self.ready = self._usual, None, False
+        if usual is not None and not in_background(sys.stdin):
+            with suppress(termios.error):
+                termios.tcsetattr(self._terminal, termios.TCSAFLUSH, usual)
+
+
+@contextmanager
+def listening() -> Iterator[Keys]:
+    """Restore the terminal however the block or the process ends. stdin must be a terminal."""
+    keys = Keys()
+    with before_signals(keys.restore):
+        try:
+            yield keys
+        finally:
+            keys.restore()

@@ -1,0 +1,100 @@
+"""A task as a log, on stderr: one line with a time for each event that matters."""
+
+from __future__ import annotations
+
+import time
+
+from shardlift.cli.connection.client import Document
+from shardlift.cli.display.following import Followed, between, is_done
+from shardlift.cli.display.screen import log
+from shardlift.model import StepStatus, SubStep, WaitKind, commands_for
+from shardlift.text.readable import counted, size
+
+_SILENT_MAX_S = 120  # then a line says what takes so long
+
+
+class TaskLog:
+    """`verbose`: each sub-step, too. `since`: the revision after which events are news, by default the present one."""
+
+    def __init__(self, followed: Followed, *, verbose: bool, since: int | None = None) -> None:
+        self._followed = followed
+        self._verbose = verbose
+        since = followed.task["revision"] if since is None else since
+        begun = [row for rows in followed.nodes.values() for row in rows if row["status"] != StepStatus.WAITING]
+        self._first = [row for row in begun if row.get("revision", 0) > since or not is_done(row)]
+        self._is_new = all(row.get("revision", 0) > since for row in begun)
+        news = {row["node"] for row in self._first}
+        self._done = sum(is_done(rows[-1]) for name, rows in followed.nodes.items() if name not in news)
+        self._said: dict[str, set[object]] = {}
+        self._state, self._said_s = "", time.monotonic()
+
+    def begin(self) -> None:
+        task, live = self._followed.task, self._followed.live
+        what = f"{live['cluster']}: {live['title']}" if live else "the work"
+        how = "begins" if self._is_new else f"is at {self._done} of {counted(task['nodes_total'], 'node')}"
+        log(f"{what} {how}, task {task['task_id']} (times in UTC)")
+
+    def show(self) -> None:
+        """Print what has happened since the last call."""
+        rows, self._first = [*self._first, *self._followed.take_changes()], []
+        for row in sorted(rows, key=lambda row: (row["status"] == StepStatus.RUNNING, row["end"] or "")):
+            if self._verbose:
+                self._sub_step(row)
+            if event := self._event(row):
+                self._once(row, "event", event)
+        if self._followed.runs:
+            self._of_task(self._followed.task)
+
+    def _sub_step(self, row: Document) -> None:
+        name, reason = f"{row['order']} {row['name']}", row["progress"].get("waiting_for")
+        if row["status"] == StepStatus.SUCCESS:
+            self._once(row, "ends", f"{name}: done in {between(row['begin'], row['end'])}")
+        elif row["status"] == StepStatus.RUNNING:
+            self._once(row, "begins", f"{name}: begins")
+            if reason:
+                self._once(row, reason, f"{name}: waits for {reason}")
+
+    def _event(self, row: Document) -> str:
+        followed, order, progress = self._followed, row["order"], row["progress"]
+        if row["status"] == StepStatus.FAILED:
+            return f"{row['name']} failed: {row['desc']}"
+        if row["status"] == StepStatus.RUNNING and order == SubStep.DATA_MIGRATION and progress.get("shards_left"):
+            copies, left = progress["shards_left"], progress.get("bytes_left")
+            return f"moves {copies} {'copy' if copies == 1 else 'copies'}{f' ({size(left)})' if left else ''} to other nodes"
+        if not is_done(row):
+            return ""
+        if order == SubStep.NODE_START:
+            version, away = followed.live.get("version"), followed.away(row["node"])
+            return f"back{f' with {version}' if version else ''}{away and f' after {away}'}"
+        if order == SubStep.TASK_STATUS_UPDATE and "done" not in (said := self._said.setdefault(row["node"], set())):
+            said.add("done")
+            self._done += 1
+            return f"done, {self._done} of {followed.task['nodes_total']}"
+        return "stopped" if order == SubStep.NODE_SHUTDOWN else ""
+
+    def _once(self, row: Document, what: str, words: str) -> None:
+        said, key = self._said.setdefault(row["node"], set()), (row["order"], row["attempts"], row["status"], what)
+        if key not in said:
+            said.add(key)
+            self._say(f"{row['node']}: {words}")
+
+    def _of_task(self, task: Document) -> None:
+        waits, state = task.get("waits"), ""
+        if waits and (waits["kind"] != WaitKind.OTHER or task["at_rest"] or task["waiting_for"]):
+            # The ways out of other waits, such as --no-windows, are not the next step.
+            needed = waits["kind"] in {WaitKind.APPROVAL, WaitKind.PAUSE}
+            commands = commands_for(waits["actions"], waits["evidence"]) if needed else ()
+            state = ": ".join((f"waits for {waits['reason']}", *commands))
+        elif task["aborting"]:
+            state = "ends at the next safe point, because somebody has aborted it"
+        elif task.get("paused"):
+            state = "pauses before the next node"
+        if state != self._state:
+            self._state = state
+            self._say(state or "goes on")
+        elif waits and not state and time.monotonic() > self._said_s + _SILENT_MAX_S:
+            self._say(f"still waits for {waits['reason']}")
+
+    def _say(self, words: str) -> None:
+        self._said_s = time.monotonic()
+        log(words)

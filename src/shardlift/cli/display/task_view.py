@@ -1,0 +1,164 @@
+"""A task at a terminal: the view that redraws itself, and the block with which it ends."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from rich.cells import cell_len
+from rich.text import Text
+
+from shardlift.cli.connection.client import Document
+from shardlift.cli.display.following import Followed, between, is_done
+from shardlift.cli.display.layout import Sheet
+from shardlift.cli.display.screen import bar, row, rows_of, spinner
+from shardlift.model import StepStatus, SubStep, TaskStatus, WaitKind
+from shardlift.summary.phase import Phase
+from shardlift.text.printed import printable
+from shardlift.text.readable import counted, size
+
+QUESTION = "Approve it now? Press y. Any other key leaves it waiting."
+_ALL_SHOWN = 12  # nodes
+_WAITS_SHOWN = 3  # with more nodes at work, each gets one line
+
+
+@dataclass
+class TaskView:
+    """`hop`: its place on an upgrade path, in words. `asks`: the question is open."""
+
+    followed: Followed
+    hop: str = ""
+    asks: bool = False
+    _printed: str = ""
+
+    def draw(self, sheet: Sheet) -> None:
+        followed, below = self.followed, Sheet(sheet.console)
+        task, summary, live = followed.task, followed.summary, followed.live
+        if summary:
+            sheet.headline(summary["state"], summary["sentence"])
+        steps = sum(map(is_done, (one for name in task["current_nodes"] for one in followed.nodes[name])))
+        part = (task["nodes_completed"] + steps / len(SubStep)) / max(task["nodes_total"], 1)
+        bar(sheet, part, ": ".join(filter(None, (self.hop, live.get("title")))))
+        sheet.blank()
+        of_cluster(below, live)
+        if summary and summary["state"] != "running":
+            self._add_needs(below, rows_of(sheet) - len(sheet.lines) - len(below.lines) - 5)
+        if self.asks:
+            below.blank().text(QUESTION, style="bold")
+        if task.get("phase") == Phase.PREPARES:
+            row(sheet, spinner(sheet), "hosts", summary.get("detail", "get ready"), between(task["created_at"], None))
+        self._add_nodes(sheet, rows_of(sheet) - len(sheet.lines) - len(below.lines) - 1)
+        if below.lines:
+            sheet.blank().lines.extend(below.lines)
+
+    def _add_needs(self, sheet: Sheet, room: int) -> None:
+        """Add why it waits, and what a person can do. If the terminal is too low for that, print it above the view."""
+        summary, needs = self.followed.summary, Sheet(sheet.console)
+        if summary["detail"]:
+            needs.text(summary["detail"])
+        next_steps(needs, summary)
+        if len(needs.lines) <= room:
+            sheet.blank().lines.extend(needs.lines)
+        elif (words := "".join(map(str, needs.lines))) != self._printed:
+            self._printed = words
+            needs.print()
+
+    def _add_nodes(self, sheet: Sheet, room: int) -> None:
+        """Add a line for each node. If they are too many, only for those at work, and count the others."""
+        nodes, first = self.followed.nodes, len(sheet.lines)
+        at_work = [name for name in self.followed.task["current_nodes"] if not is_done(nodes[name][-1])]
+        if len(nodes) <= _ALL_SHOWN:
+            self._add_each(sheet, list(nodes), brief=len(at_work) > _WAITS_SHOWN)
+            if len(sheet.lines) - first <= room:
+                return
+            del sheet.lines[first:]
+        done = sum(is_done(rows[-1]) for rows in nodes.values())
+        shown = at_work if len(at_work) <= room - 2 else at_work[: max(room - 3, 1)]
+        if done:
+            row(sheet, sheet.mark("ok"), "", f"{counted(done, 'node')} done")
+        self._add_each(sheet, shown, brief=len(at_work) > _WAITS_SHOWN)
+        if more := len(at_work) - len(shown):
+            row(sheet, sheet.mark("running"), "", f"{more} more at work")
+        if later := len(nodes) - done - len(at_work):
+            row(sheet, sheet.mark("later"), "", f"{counted(later, 'node')} to go")
+
+    def _add_each(self, sheet: Sheet, names: Sequence[str], *, brief: bool) -> None:
+        widths = [cell_len(printable(name)) for name in names]
+        for name, width in zip(names, widths, strict=True):
+            mark, words, took = self._node(sheet, name, brief=brief)
+            row(sheet, mark, name + " " * (max(widths) - width), words, took)
+
+    def _node(self, sheet: Sheet, name: str, *, brief: bool) -> tuple[Text, str, str]:
+        """Return its mark, its state and its time. Nothing moves while it waits for a person."""
+        followed, rows = self.followed, self.followed.nodes[name]
+        now = next((one for one in rows if not is_done(one)), None)
+        if now is None:
+            away = followed.away(name)
+            words = filter(None, (followed.live.get("version"), away and f"was away for {away}"))
+            return (
+                sheet.mark("ok"),
+                ", ".join(words) or "done",
+                between(rows[0]["begin"], rows[-1]["end"] or rows[-1]["begin"]),
+            )
+        if rows[0]["begin"] is None:
+            return sheet.mark("later"), "", ""
+        step, progress = f"{now['name']} ({now['order']} of {len(rows) - 1})", now["progress"]
+        if now["status"] == StepStatus.FAILED:
+            return sheet.mark("trouble"), f"{step}: failed", ""
+        if followed.waits_for_people == WaitKind.APPROVAL:
+            return sheet.mark("needs_operator"), "canary, waits for approval", ""
+        if followed.waits_for_people:
+            return sheet.mark("needs_operator"), f"{step}: waits for an operator", ""
+        if progress.get("waiting_for") and progress.get("kind") != WaitKind.APPROVAL and not brief:
+            left = progress.get("bytes_left")
+            step += f": waits for {progress['waiting_for']}{f'; {size(left)} left' if left else ''}"
+        return spinner(sheet), step, between(now["begin"], None)
+
+
+def of_cluster(sheet: Sheet, live: Document) -> None:
+    sheet.fields({"cluster": live.get("health"), "clients": live.get("clients")}, indent=2)
+
+
+def next_steps(sheet: Sheet, summary: Document) -> None:
+    """Add what a person must do. Each command has a line of its own."""
+    for one in summary["commands"]:
+        sheet.command(one)
+    for step in summary["steps"]:
+        commands = [one for one in (step["command"], *(action["command"] for action in step["actions"])) if one]
+        sheet.blank().text(f"{step['title']}{':' if commands or step['text'] else '.'} {step['text']}".strip())
+        for one in commands:
+            sheet.command(one)
+    for action in summary["actions"]:
+        if action["main"] and action["command"]:
+            sheet.blank().text(f"{action['label']}:").command(action["command"])
+
+
+def verdict(followed: Followed) -> tuple[str, str]:
+    """Return the state and the sentence of a task that has ended. An older server has no summary."""
+    task, summary = followed.task, followed.summary
+    succeeded = task["status"] == TaskStatus.SUCCESS
+    if succeeded and followed.live.get("result"):
+        return "ok", f"{followed.live['result']}."
+    if summary:
+        return summary["state"] if succeeded or not task["aborting"] else "warn", f"{summary['sentence']}."
+    done = f"{task['nodes_completed']} of {counted(task['nodes_total'], 'node')}"
+    return "ok" if succeeded else "trouble", f"The task has ended as {task['status']}, after {done}."
+
+
+def after_verdict(sheet: Sheet, followed: Followed, retry: str, abort: str) -> None:
+    """Add how the cluster stands at the end, and what is left to do."""
+    task, summary, live = followed.task, followed.summary, followed.live
+    notes = live["notes"] if live and summary else task["fail_message"]
+    if task["status"] == TaskStatus.SUCCESS:
+        sheet.fields(
+            {"cluster": live["health"] if live and summary.get("state") == "trouble" else "", "note": notes}, indent=2
+        )
+        return
+    if summary.get("detail"):
+        sheet.blank().text(summary["detail"], indent=2)
+    sheet.blank().fields({"cluster": live.get("health"), "nodes": live.get("releases"), "note": notes}, indent=2)
+    if task["status"] == TaskStatus.FAILED and not task["aborting"]:
+        steps = [one for one in summary.get("steps", ()) if all(action["kind"] != "retry" for action in one["actions"])]
+        next_steps(sheet, {"commands": (), "steps": steps, "actions": ()})
+        sheet.blank().text("Then try again:" if steps else "Remove the cause, then try again:").command(retry)
+        sheet.text("Or end the task:").command(abort)

@@ -1,0 +1,88 @@
+"""What stands around the summary while somebody follows a task in a terminal."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+
+from shardlift.model import Health, Task, TaskKind, TaskStatus
+from shardlift.summary.facts import users
+from shardlift.summary.of_task import result_of
+from shardlift.summary.standing import Standing, last_turn
+from shardlift.summary.wording import NOUNS, count, release, some, span
+
+
+@dataclass(frozen=True, slots=True)
+class Live:
+    """Each text is empty if there is nothing to say. `version`: the target of an upgrade. `result`: of a success."""
+
+    cluster: str
+    title: str
+    version: str
+    health: str
+    clients: str
+    releases: str
+    result: str
+    notes: str
+
+
+def live(standing: Standing) -> Live:
+    task, target, name = standing.task, standing.target, standing.cluster.name
+    now = ("", "", "") if standing.superseded else (_health(standing), _clients(standing), _releases(standing))
+    if task is None:
+        return Live(name, "", "", *now, "", "")
+    end = _result(standing, task) if task.status is TaskStatus.SUCCESS else "", _notes(standing, task)
+    if task.kind is TaskKind.UPGRADING and target is not None:
+        return Live(name, f"upgrade to {release(target.engine, target.version)}", str(target.version), *now, *end)
+    return Live(name, f"{NOUNS[task.kind]} of {count(len(task.total), 'node')}", "", *now, *end)
+
+
+def _health(standing: Standing) -> str:
+    health = standing.seen.health
+    if health is None:
+        return "" if standing.seen.since is None else "does not answer"
+    if standing.down:
+        return f"{health.status}, but {some(standing.down)} {'is' if len(standing.down) == 1 else 'are'} down"
+    there = {node.name for node in standing.seen.nodes}
+    if health.status is Health.YELLOW and health.unassigned and (away := sorted(standing.away - there)):
+        return f"yellow as expected: {count(health.unassigned, 'replica waits', 'replicas wait')} for {some(away)}"
+    copies = (
+        (health.unassigned, "copy is unassigned", "copies are unassigned"),
+        (health.initializing, "copy recovers", "copies recover"),
+        (health.relocating, "copy moves", "copies move"),
+    )
+    busy = ", ".join(count(*one) for one in copies if one[0])
+    return f"{health.status}: {busy}" if busy else str(health.status)
+
+
+def _clients(standing: Standing) -> str:
+    if standing.seen.health is None:
+        return ""
+    fact = users(standing)
+    why = f"{fact.why[:1].lower()}{fact.why[1:]}"
+    return f"are affected {why}" if standing.seen.lost else why
+
+
+def _releases(standing: Standing) -> str:
+    """Return `es-2 runs 3.8.0; es-1 and es-3 run 2.19.4`, if the nodes differ."""
+    by_version: dict[str, list[str]] = {}
+    for node in sorted(standing.seen.nodes, key=lambda one: one.name) if standing.is_mixed else ():
+        by_version.setdefault(str(node.version), []).append(node.name)
+    return "; ".join(f"{some(names)} {'runs' if len(names) == 1 else 'run'} {one}" for one, names in by_version.items())
+
+
+def _notes(standing: Standing, task: Task) -> str:
+    """Return the task's message without the cause, which the summary has: the way back, and what is not restored."""
+    row, said = standing.failure, task.fail_message or ""
+    cause = f"{row.node}, sub-step {row.order} ({row.name}): {row.evidence.get('error')}" if row else ""
+    return said.removeprefix(cause).removeprefix("; ")
+
+
+def _result(standing: Standing, task: Task) -> str:
+    """The health counts only if it was read after the end. A success has a message if something is not restored."""
+    ended: datetime = task.ended_at or standing.now
+    took, seen = span((ended - (task.begun_at or task.created_at)).total_seconds()), standing.seen
+    how = [str(seen.health.status)] if seen.health and not standing.superseded and seen.at >= last_turn(task) else []
+    how += [] if task.fail_message else ["all settings restored"]
+    work = f": {count(len(task.total), 'node')}" if task.kind is TaskKind.UPGRADING else ""
+    return ", ".join((f"{standing.cluster.name} {result_of(standing)}{work} in {took}", *how))
