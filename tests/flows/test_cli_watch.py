@@ -72,7 +72,7 @@ def assert_each_node_stopped_once(home: Path) -> None:
 def test_ctrl_c_and_kill_leave_the_task_resumable(fast_home: Path, shardlift: Call) -> None:
     create(shardlift, "--data", "10MiB", "--strategy", "in_place", "--speed", "5")
     with started("upgrade", "books", *TO, "--watch") as command:
-        command.says("6 Node shutdown: SUCCESS")
+        command.says(": stopped")
         command.send_signal(signal.SIGINT)
         assert command.wait(60) == 130
         err = command.errors.read_text()
@@ -83,8 +83,8 @@ def test_ctrl_c_and_kill_leave_the_task_resumable(fast_home: Path, shardlift: Ca
     assert "it leaves no node stopped" in err
     assert [steps_of(task, order) for order in (6, 11)] == [["SUCCESS", "WAITING", "WAITING"]] * 2
 
-    with started(*watch.split()[1:]) as command:
-        command.says("3-1:  7 Node replacement: SUCCESS")
+    with started(*watch.split()[1:], "--verbose") as command:
+        command.says("3-1: 7 Node replacement: done")
         command.kill()
     assert task_of(shardlift)["status"] == "RUNNING"
 
@@ -97,7 +97,7 @@ def test_ctrl_c_and_kill_leave_the_task_resumable(fast_home: Path, shardlift: Ca
 def test_a_second_ctrl_c_ends_at_once_and_names_the_stopped_node(fast_home: Path, shardlift: Call) -> None:
     create(shardlift, "--data", "10MiB", "--strategy", "in_place", "--speed", "2")
     with started("upgrade", "books", *TO, "--watch") as command:
-        command.says("6 Node shutdown: SUCCESS")
+        command.says(": stopped")
         command.send_signal(signal.SIGINT)
         command.says("Press Ctrl-C again")
         command.send_signal(signal.SIGINT)
@@ -111,7 +111,7 @@ def test_a_second_ctrl_c_ends_at_once_and_names_the_stopped_node(fast_home: Path
 def test_ctrl_c_does_not_wait_for_the_approval_of_a_canary(fast_home: Path, shardlift: Call) -> None:
     create(shardlift, "--data", "10MiB", "--speed", "20")
     with started("upgrade", "books", *TO, "--canary", "--watch") as command:
-        command.says("6 Node shutdown: SUCCESS")
+        command.says(": stopped")
         command.send_signal(signal.SIGINT)
         assert command.wait(60) == 130
         assert "it leaves no node stopped" in command.errors.read_text()
@@ -136,7 +136,7 @@ def test_a_server_that_starts_meanwhile_waits_until_the_command_ends(
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine must not let it run out
     create(shardlift, "--data", "10TiB", "--strategy", "drain")
     with started("upgrade", "books", *TO, "--watch") as command:
-        command.says("0 Data migration: RUNNING, waits for")
+        command.says(" to other nodes")
         with serving() as server:
             server.says("serving")
             assert next_at_work(fast_home) == "cli"
@@ -154,7 +154,7 @@ def test_a_command_continues_the_task_of_a_server_that_was_killed(fast_home: Pat
     with serving() as server:
         server.says("serving")
         with started("upgrade", "books", *TO, "--watch") as command:
-            command.says("6 Node shutdown: SUCCESS")
+            command.says(": stopped")
             server.kill()
             code, err = command.wait(120), command.errors.read_text()
     assert code == 0, err
@@ -177,7 +177,8 @@ def test_a_failed_upgrade_says_what_to_do_until_someone_aborts_it(books: Call, m
     assert books("fault", "add", "books", "step", "--order", "10", "--message", "it did not start")[0] == 0
     code, _, err = books("upgrade", "books", *TO, "--watch")
     assert code == 1
-    assert "10 Node start: FAILED" in err
+    assert "Node start failed" in err
+    assert "warning" not in err
     assert "it did not start" in err
     number = books("task", "list", "books", "--json")[1]["tasks"][0]["task_id"]
     assert f"shardlift task retry {number}" in err

@@ -31,6 +31,11 @@ def too_wide(screen: str, columns: int) -> list[str]:
     return [line for line in lines if cell_len(line) > columns and not _TO_COPY.fullmatch(line)]
 
 
+def logged(output: str) -> list[str]:
+    """Return the lines of a log, without their times."""
+    return re.findall(r"^\d\d:\d\d:\d\d (.*)", output, re.MULTILINE)
+
+
 class Terminal:
     """One running command."""
 
@@ -68,10 +73,10 @@ class Terminal:
         """The screen before each redrawing, and now, with its colours."""
         output = _CURSOR.sub("", self._received.decode("utf-8", "replace")).replace("\r\n", "\n")
         lines, frames = [""], []
-        for at, part in enumerate(_REDRAWN.split(output)):
+        for at, part in enumerate(parts := _REDRAWN.split(output)):
             if at % 2:
-                lines = [*lines[: max(len(lines) - part.count("2K"), 0)], ""]
-            elif part:
+                lines = [*lines[: max(len(lines) - 1 - part.count("1A"), 0)], ""]
+            elif part or at == len(parts) - 1 > 0:
                 lines[-1:] = part.split("\n")
                 frames.append(Text.from_ansi("\n".join(lines).rstrip()))
         return frames

@@ -11,10 +11,12 @@ from rich.console import Console
 
 from shardlift.cli.connection.client import Client
 from shardlift.cli.display.activities import ActivityView, post_watched
+from shardlift.cli.display.layout import Sheet
 from shardlift.hosts.activity import Activities
 from shardlift.model import Installed, Rehearsal
 from tests.support.clusters.observations import CLUSTER, HOST, NEW
 from tests.support.hosts.fake_agent import remote
+from tests.support.terminal import logged
 
 NODE = replace(CLUSTER.nodes[0], image_id="opensearch:2.19.4")
 
@@ -71,7 +73,7 @@ def test_a_log_gets_a_line_when_work_begins_and_when_it_ends(capsys) -> None:
     running, done = [gets("n1", 1, ended=False)], [gets("n1", 12, ended=True), gets("n2", 0, ended=False)]
     client = Client(Slow((200, running), (404, None), (200, running), (200, done)))
     assert post_watched(client, "books", "upgrade", body={}) == {"task_id": "t"}
-    assert capsys.readouterr().err.splitlines() == [
+    assert logged(capsys.readouterr().err) == [
         "the host of n1 gets it ...",
         "the host of n1 gets it: 12 s",
         "the host of n2 gets it ...",
@@ -79,17 +81,20 @@ def test_a_log_gets_a_line_when_work_begins_and_when_it_ends(capsys) -> None:
     ]
 
 
-def test_a_terminal_shows_how_long_the_first_hosts_have_worked() -> None:
-    view = ActivityView(Console(file=io.StringIO(), force_terminal=True))
+def test_a_terminal_shows_how_long_the_first_hosts_have_worked(capsys) -> None:
+    view, sheet = ActivityView("books", logs=False), Sheet(Console(file=io.StringIO(), width=60, height=24))
     view.show([gets(f"n{at}", 75, ended=False) for at in range(25)])
-    *hosts, last = view.render().plain.splitlines()
-    assert (len(hosts), hosts[0]) == (10, "the host of n0 gets it ... 1 min 15 s")
-    assert last.startswith("15 more hosts work; ")
+    view.draw(sheet)
+    _, *hosts, last = map(str, sheet.lines)
+    assert (len(hosts), hosts[0]) == (10, "  ▶ n0  its host gets it                         1 min 15 s")
+    assert last == "  ▶ 15 more at work"
+    view.end("prepared")
+    assert capsys.readouterr().err.startswith("✓ 25 hosts prepared  ")
 
 
-def test_work_gets_its_last_line_although_the_server_has_forgotten_it() -> None:
-    view = ActivityView(Console(file=(said := io.StringIO())))
+def test_work_gets_its_last_line_although_the_server_has_forgotten_it(capsys) -> None:
+    view = ActivityView("books", logs=True)
     view.show([gets("n1", 75, ended=False)])
     view.show([])
-    view.end()
-    assert said.getvalue().splitlines()[-1] == "the host of n1 gets it: 1 min 15 s"
+    view.end("prepared")
+    assert logged(capsys.readouterr().err)[-1] == "the host of n1 gets it: 1 min 15 s"

@@ -3,25 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-import io
 import json
 import os
 import pty
-import re
 from dataclasses import replace
 
 import pytest
 import structlog
-from rich.console import Console
 
 from shardlift.access.audit import REFUSED, Act
 from shardlift.cli.commands.tasks import task_fields
 from shardlift.cli.display import output
-from shardlift.cli.display.progress import task_view
 from shardlift.cli.main import run
 from shardlift.config.settings import load_settings
 from shardlift.errors import UsageError
-from shardlift.model import TaskStatus
 from shardlift.server.backends import open_home_service
 from shardlift.text.logs import configure_logs
 from shardlift.text.readable import duration
@@ -81,16 +76,6 @@ def test_a_name_does_not_become_a_picture(capsys) -> None:
     assert capsys.readouterr().out == "rack:red_circle:1\n"
 
 
-def test_progress_escapes_what_a_task_says(capsys) -> None:
-    task = a_task(done=3)
-    steps = tuple(replace(row, desc=ATTACK, progress={"waiting_for": ATTACK}) for row in task.steps)
-    with task_view() as view:
-        view.show(document(replace(task, steps=steps)))
-    out, err = capsys.readouterr()
-    assert harmless(out + err)
-    assert "[red]b[/]" in err
-
-
 @pytest.mark.parametrize("as_json", [False, True])
 def test_logs_escape_too(capsys, as_json: bool) -> None:
     try:
@@ -139,24 +124,3 @@ def test_a_narrow_terminal_loses_no_word_of_a_finding(monkeypatch) -> None:
         text = "".join(iter(seen.readline, "end\r\n"))
     for words in (FINDING.rule, "r" * 150, "m" * 150, "a" * 70, "b" * 70):
         assert words in text
-
-
-def test_a_narrow_terminal_shows_why_a_task_failed(monkeypatch) -> None:
-    monkeypatch.setenv("TERM", "xterm")
-    screen = io.StringIO()
-    task = a_task(TaskStatus.FAILED, done=10, fail_message=f"{'word ' * 30}end of the message")
-    with task_view(Console(file=screen, width=60, force_terminal=True, soft_wrap=True)) as view:
-        view.show(document(task))
-    shown = " ".join(re.sub(r"\x1b\[[0-9;?]*[a-zA-Z]", "", screen.getvalue()).split())
-    assert "end of the message" in shown
-
-
-def test_progress_has_one_line_for_each_change(capsys) -> None:
-    with task_view() as view:
-        for task in (a_task(), a_task(done=3), a_task(done=3), a_task(done=13), a_task(TaskStatus.SUCCESS, done=26)):
-            view.show(document(task))
-    err = capsys.readouterr().err
-    assert "books-ess-esn-1-1:  0 Data migration: RUNNING, waits for 7 shards, 7 shards left" in err
-    assert "books-ess-esn-1-1: 12 Task status update: SUCCESS, 1 min" in err
-    assert err.count("12 Task status update: SUCCESS") == 2
-    assert "task t1 SUCCESS, 2 of 2 nodes done, 4.0 KiB moved, took 26 min" in err

@@ -2,15 +2,7 @@
 
 from __future__ import annotations
 
-import io
-from dataclasses import replace
-
 import pytest
-from rich.console import Console
-
-from shardlift.cli.display.progress import LineView, summary
-from shardlift.model import Wait, WaitKind
-from tests.support.clusters.samples import a_task, document
 
 NIGHTS = "mon-fri 01:00-05:00 Europe/Berlin"
 
@@ -69,20 +61,3 @@ def test_unusable_gates_and_windows_are_refused_by_name(books) -> None:
         assert out["remedy"]
         assert "remedy" in err
     assert books("task", "list", "books")[1]["total"] == 0
-
-
-def test_progress_says_why_nothing_moves() -> None:
-    sink = io.StringIO()
-    view = LineView(Console(file=sink, width=200))
-    task = replace(a_task(done=13), at_rest=True)
-    task = replace(task, steps=tuple(replace(row, progress={}) for row in task.steps))
-    waits = Wait(WaitKind.QUEUE, "its turn: 2 tasks before it")
-    view.show(document(replace(task, between_nodes=waits, queue_position=2)))
-    view.show(document(replace(task, paused=True)))
-    view.show(document(replace(task, paused=True)))
-    lines = sink.getvalue().splitlines()
-    assert "waits for its turn: 2 tasks before it" in lines
-    assert sum("task resume t1" in line for line in lines) == 1
-    assert "PAUSED" in summary(document(replace(task, paused=True)))
-    assert "pauses before the next node" in summary(document(replace(a_task(), paused=True)))
-    assert "ABORTING" in summary(document(replace(a_task(), paused=True, aborting=True)))

@@ -2,14 +2,8 @@
 
 from __future__ import annotations
 
-import io
 from dataclasses import replace
 
-import pytest
-from rich.console import Console
-
-from shardlift.cli.display.progress import LineView
-from shardlift.cli.display.progress import summary as progress_line
 from shardlift.cli.display.summary import print_summary
 from shardlift.model import Policy, StepStatus, SubStep, TaskStatus, Wait, WaitKind
 from shardlift.server.metrics import task_state
@@ -18,10 +12,9 @@ from shardlift.server.web.views.buttons import button_of
 from shardlift.server.web.views.markup import drawn
 from shardlift.summary.brief import brief
 from shardlift.summary.data import Action, ActionKind, State
-from shardlift.summary.phase import Absence, away_nodes
 from shardlift.summary.wording import named, text, when
-from tests.support.clusters.samples import START, document
-from tests.unit.test_page_views import ONE, STEPS, TWO, plain, standing, summary, with_row
+from tests.support.clusters.samples import START
+from tests.unit.test_page_views import ONE, TWO, plain, standing, summary, with_row
 
 
 def test_the_terminal_calls_a_red_cluster_red_and_lists_it_first(books) -> None:
@@ -77,25 +70,6 @@ def test_a_task_that_prepares_its_hosts_needs_nobody(capsys) -> None:
     assert (brief(one, may_act=True), task_state(one.task)) == (("", "Prepares its hosts"), "prepares")
     print_summary(SummaryDocument.model_validate(found).model_dump())
     assert capsys.readouterr().out.startswith(f"books prepares its hosts for the upgrade.\nNow the host of {ONE} gets")
-    sink = io.StringIO()
-    LineView(Console(file=sink, width=200)).show(document(one.task))
-    assert sink.getvalue() == "waits for its hosts\n"
-    assert "prepares the hosts" in progress_line(document(one.task))
-
-
-@pytest.mark.parametrize(
-    ("done", "progress", "absence"),
-    [
-        (SubStep.CONFIGURATION_BACKUP, {}, None),
-        (SubStep.NODE_SHUTDOWN, {}, Absence.DUE),
-        (SubStep.NODE_SHUTDOWN, {"stopping": True}, Absence.STOPPED),
-        (SubStep.NODE_START, {}, Absence.STOPPED),
-        (SubStep.CLUSTER_REJOIN, {}, Absence.JOINING),
-        (STEPS - 1, {}, None),
-    ],
-)
-def test_a_node_is_away_from_its_stop_until_it_has_joined(done: int, progress: dict, absence: Absence | None) -> None:
-    assert away_nodes(with_row(standing(done), done, progress=progress).task).get(ONE) is absence
 
 
 def test_a_problem_on_the_hosts_is_read_from_its_key_and_an_older_row_still_says_it() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import datetime
 
 from shardlift.model import Health, Task, TaskKind, TaskStatus
 from shardlift.summary.facts import users
@@ -16,7 +15,6 @@ from shardlift.summary.wording import NOUNS, count, release, some, span
 class Live:
     """Each text is empty if there is nothing to say. `version`: the target of an upgrade. `result`: of a success."""
 
-    cluster: str
     title: str
     version: str
     health: str
@@ -27,14 +25,14 @@ class Live:
 
 
 def live(standing: Standing) -> Live:
-    task, target, name = standing.task, standing.target, standing.cluster.name
+    task, target = standing.task, standing.target
     now = ("", "", "") if standing.superseded else (_health(standing), _clients(standing), _releases(standing))
     if task is None:
-        return Live(name, "", "", *now, "", "")
+        return Live("", "", *now, "", "")
     end = _result(standing, task) if task.status is TaskStatus.SUCCESS else "", _notes(standing, task)
     if task.kind is TaskKind.UPGRADING and target is not None:
-        return Live(name, f"upgrade to {release(target.engine, target.version)}", str(target.version), *now, *end)
-    return Live(name, f"{NOUNS[task.kind]} of {count(len(task.total), 'node')}", "", *now, *end)
+        return Live(f"upgrade to {release(target.engine, target.version)}", str(target.version), *now, *end)
+    return Live(f"{NOUNS[task.kind]} of {count(len(task.total), 'node')}", "", *now, *end)
 
 
 def _health(standing: Standing) -> str:
@@ -80,7 +78,7 @@ def _notes(standing: Standing, task: Task) -> str:
 
 def _result(standing: Standing, task: Task) -> str:
     """The health counts only if it was read after the end. A success has a message if something is not restored."""
-    ended: datetime = task.ended_at or standing.now
+    ended = task.ended_at or standing.now
     took, seen = span((ended - (task.begun_at or task.created_at)).total_seconds()), standing.seen
     how = [str(seen.health.status)] if seen.health and not standing.superseded and seen.at >= last_turn(task) else []
     how += [] if task.fail_message else ["all settings restored"]

@@ -13,6 +13,8 @@ from structlog.typing import ExcInfo
 
 from shardlift.text.printed import printable
 
+_SHOWN_BY_COMMANDS = {"sub-step failed", "upgrade path waits", "new_zone"}
+
 
 def configure_logs(*, as_json: bool = False) -> None:
     """Set up the logs of this process. Call it once, before anything logs.
@@ -57,5 +59,24 @@ class _FromLibraries(logging.Handler):
 
 
 def only_warnings() -> None:
-    """Log warnings and errors only, because the command itself reports everything else."""
-    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.WARNING))
+    """Log warnings and errors only, as sentences, because the command itself reports everything else."""
+    structlog.configure(
+        processors=[_printable, _for_people], wrapper_class=structlog.make_filtering_bound_logger(logging.WARNING)
+    )
+
+
+def _for_people(_logger: object, level: str, event: MutableMapping[str, Any]) -> str:
+    """Return `warning: the database is away: connection refused`."""
+    name, error, remedy = event.pop("event"), event.pop("exc_info", None), event.pop("remedy", None)
+    if name in _SHOWN_BY_COMMANDS:
+        raise structlog.DropEvent
+    why = [str(event.pop(key)) for key in ("reason", "error") if key in event]
+    about = f" ({', '.join(f'{key} {printable(value)}' for key, value in event.items())})" if event else ""
+    words = ": ".join(("warning" if level == "warning" else "error", f"{name.replace('_', ' ')}{about}", *why))
+    text = io.StringIO()
+    text.write(f"{words}\nremedy: {remedy}" if remedy else words)
+    if isinstance(error, BaseException):
+        error = type(error), error, error.__traceback__
+    if error and (found := error if isinstance(error, tuple) else sys.exc_info())[0] is not None:
+        _traceback(text, found)  # of a bug
+    return text.getvalue()

@@ -8,12 +8,14 @@ import typer
 
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import client_of, session_of
+from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.operations import finished
 from shardlift.cli.display.output import AsJson, print_findings, print_json, print_table, say, stderr
 from shardlift.cli.display.questions import confirm
 from shardlift.cli.options.common import ClusterRef
 from shardlift.errors import RefusedError
 from shardlift.model.job import JobKind
+from shardlift.summary.wording import count
 from shardlift.text.printed import command
 from shardlift.text.readable import size
 
@@ -38,11 +40,9 @@ def reindex(
     done = False
     if plan["rebuilds"] and not check:
         if not yes:
-            count = len(plan["rebuilds"])
+            old = count(len(plan["rebuilds"]), "old index", "old indices")
             again = command("shardlift reindex {} --for {} --yes", cluster, image)
-            confirm(
-                f"Rebuild these {count} indices?", f"this deletes {count} old indices after it has copied them", again
-            )
+            confirm(f"Rebuild {old}?", f"this deletes {old} after copying", again)
         cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
         with session_of(context).working(cluster_id, [JobKind.REINDEX]):
             _run(client, client.post("clusters", cluster, "reindex", body={"image": image}))
@@ -50,7 +50,8 @@ def reindex(
     if as_json:
         print_json(plan | {"done": done})
     elif done:
-        say(f"{image} can open the new indices")
+        rebuilt = count(len(plan["rebuilds"]), "old index is", "old indices are")
+        Sheet(stderr()).headline("ok", f"{rebuilt} rebuilt, and {image} can open the new ones.").print()
     if plan["findings"]:
         raise typer.Exit(RefusedError.exit_code)
 
@@ -76,5 +77,5 @@ def _print(plan: Document, image: str) -> None:
         for one in plan["rebuilds"]
     ]
     none = f"{image} can open all indices" if not plan["findings"] else "Shardlift can rebuild none of these indices:"
-    print_table(["INDEX", "NEW INDEX", "SIZE", "WRITES"], rows, empty=none)
+    print_table(["INDEX", "NEW INDEX", "SIZE", "WRITES"], rows, empty=none, drop=["SIZE"])
     print_findings(plan["findings"], console=stderr())

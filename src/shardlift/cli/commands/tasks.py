@@ -183,7 +183,7 @@ def abort(
 def begin_or_watch(session: Session, task: Document, *, watch: bool, as_json: bool) -> int:
     """Show the task that has just begun, or follow it to its end. Return the exit code."""
     if watch:
-        return watch_task(session, task["task_id"], as_json=as_json)
+        return watch_task(session, task["task_id"], as_json=as_json, since=task["revision"])
     print_task(session.client(), task, as_json=as_json)
     say(next_step(session, command("shardlift task watch {}", task["task_id"])))
     return 0

@@ -96,7 +96,7 @@ def upgrade_by_path(
     pull_for(client, ref, hops[0]["image_id"])
     begun = post_watched(client, ref, "route", body=body)
     if watch:
-        return watch_upgrade_path(session, ref, as_json=as_json)
+        return watch_upgrade_path(session, ref, as_json=as_json, is_new=True)
     print_upgrade_path(begun, as_json=as_json)
     say(next_step(session, command("shardlift route watch {}", ref)))
     return 0

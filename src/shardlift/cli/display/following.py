@@ -26,14 +26,21 @@ class Followed:
 
     def __init__(self, task: Document) -> None:
         self.task = task
-        self.summary: Document = task.get("summary") or {}
-        self.live: Document = task.get("live") or {}
+        self.told = task  # the last state that came with a summary
         self.nodes: dict[str, list[Document]] = {}
         for row in task["steps"]:
             self.nodes.setdefault(row["node"], []).append(row)
         self._changed: list[Document] = []
         self._summary_of = self._turn() if self.summary else None
         self._summary_s = time.monotonic() if self.summary else -math.inf
+
+    @property
+    def summary(self) -> Document:
+        return self.told.get("summary") or {}
+
+    @property
+    def live(self) -> Document:
+        return self.told.get("live") or {}
 
     @property
     def runs(self) -> bool:
@@ -83,10 +90,11 @@ class Followed:
         try:
             task = self._ask(client, wait_s=0, summary=True)
         except ShardliftError:
-            task = {}
-        self.summary, self.live = task.get("summary") or {}, task.get("live") or self.live
-        if task and self.runs:  # whoever has seen the end keeps it, also if somebody retries the task
+            self.told = self.told | {"summary": None}
+        else:
+            self.told = task
             self.update(task)
+        # The server reads the task before the cluster, so the summary is at least as new as the task.
         self._summary_of, self._summary_s = self._turn(), time.monotonic()
 
     def _ask(self, client: Client, **query: object) -> Document:

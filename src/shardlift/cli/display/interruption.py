@@ -7,8 +7,8 @@ from contextlib import contextmanager, nullcontext, suppress
 
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import Session
-from shardlift.cli.display.output import say
 from shardlift.cli.display.following import Followed
+from shardlift.cli.display.output import say
 from shardlift.cli.display.screen import Screen, can_redraw
 from shardlift.cli.display.task_log import TaskLog
 from shardlift.cli.display.task_view import TaskView

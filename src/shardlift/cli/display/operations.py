@@ -8,10 +8,10 @@ from contextlib import nullcontext
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.screen import Screen, bar, can_redraw, log, row, spinner
-from shardlift.text.readable import duration, size
 from shardlift.errors import ShardliftError, error_of
 from shardlift.hosts.kinds import kind_of
 from shardlift.model.values.releases import release
+from shardlift.text.readable import duration, size
 
 _WAIT_S = 1
 _LINES_MAX = 4  # in a log, for the progress of one stage

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, redirect_stderr, suppress
 from datetime import UTC, datetime
-from typing import IO, TextIO, cast
+from typing import IO, Self, TextIO, cast
 
 from rich.console import Console
 from rich.live import Live
@@ -63,7 +63,7 @@ class Screen:
         self._shown: list[Text] = []
         self._above: set[str] = set()
 
-    def __enter__(self) -> Screen:
+    def __enter__(self) -> Self:
         # Without a server, the main thread does the work of the task.
         ticker = threading.Thread(target=self._tick, daemon=True)
         with ExitStack() as stack:

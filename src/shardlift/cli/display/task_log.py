@@ -8,6 +8,7 @@ from shardlift.cli.connection.client import Document
 from shardlift.cli.display.following import Followed, between, is_done
 from shardlift.cli.display.screen import log
 from shardlift.model import StepStatus, SubStep, WaitKind, commands_for
+from shardlift.summary.wording import count
 from shardlift.text.readable import counted, size
 
 _SILENT_MAX_S = 120  # then a line says what takes so long
@@ -23,15 +24,15 @@ class TaskLog:
         begun = [row for rows in followed.nodes.values() for row in rows if row["status"] != StepStatus.WAITING]
         self._first = [row for row in begun if row.get("revision", 0) > since or not is_done(row)]
         self._is_new = all(row.get("revision", 0) > since for row in begun)
-        news = {row["node"] for row in self._first}
-        self._done = sum(is_done(rows[-1]) for name, rows in followed.nodes.items() if name not in news)
+        self._done = {name for name, rows in followed.nodes.items() if is_done(rows[-1])}
+        self._done -= {row["node"] for row in self._first}
         self._said: dict[str, set[object]] = {}
         self._state, self._said_s = "", time.monotonic()
 
     def begin(self) -> None:
         task, live = self._followed.task, self._followed.live
-        what = f"{live['cluster']}: {live['title']}" if live else "the work"
-        how = "begins" if self._is_new else f"is at {self._done} of {counted(task['nodes_total'], 'node')}"
+        what = f"{self._followed.told['cluster_name']}: {live['title']}" if live else "the work"
+        how = "begins" if self._is_new else f"is at {len(self._done)} of {counted(task['nodes_total'], 'node')}"
         log(f"{what} {how}, task {task['task_id']} (times in UTC)")
 
     def show(self) -> None:
@@ -59,17 +60,16 @@ class TaskLog:
         if row["status"] == StepStatus.FAILED:
             return f"{row['name']} failed: {row['desc']}"
         if row["status"] == StepStatus.RUNNING and order == SubStep.DATA_MIGRATION and progress.get("shards_left"):
-            copies, left = progress["shards_left"], progress.get("bytes_left")
-            return f"moves {copies} {'copy' if copies == 1 else 'copies'}{f' ({size(left)})' if left else ''} to other nodes"
+            copies, left = count(progress["shards_left"], "copy", "copies"), progress.get("bytes_left")
+            return f"moves {copies}{f' ({size(left)})' if left else ''} to other nodes"
         if not is_done(row):
             return ""
         if order == SubStep.NODE_START:
             version, away = followed.live.get("version"), followed.away(row["node"])
             return f"back{f' with {version}' if version else ''}{away and f' after {away}'}"
-        if order == SubStep.TASK_STATUS_UPDATE and "done" not in (said := self._said.setdefault(row["node"], set())):
-            said.add("done")
-            self._done += 1
-            return f"done, {self._done} of {followed.task['nodes_total']}"
+        if order == SubStep.TASK_STATUS_UPDATE and row["node"] not in self._done:
+            self._done.add(row["node"])
+            return f"done, {len(self._done)} of {followed.task['nodes_total']}"
         return "stopped" if order == SubStep.NODE_SHUTDOWN else ""
 
     def _once(self, row: Document, what: str, words: str) -> None:

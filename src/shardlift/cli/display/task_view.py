@@ -11,6 +11,7 @@ from rich.text import Text
 from shardlift.cli.connection.client import Document
 from shardlift.cli.display.following import Followed, between, is_done
 from shardlift.cli.display.layout import Sheet
+from shardlift.cli.display.naming import by_name
 from shardlift.cli.display.screen import bar, row, rows_of, spinner
 from shardlift.model import StepStatus, SubStep, TaskStatus, WaitKind
 from shardlift.summary.phase import Phase
@@ -56,7 +57,7 @@ class TaskView:
         summary, needs = self.followed.summary, Sheet(sheet.console)
         if summary["detail"]:
             needs.text(summary["detail"])
-        next_steps(needs, summary)
+        next_steps(needs, summary, self.followed.told)
         if len(needs.lines) <= room:
             sheet.blank().lines.extend(needs.lines)
         elif (words := "".join(map(str, needs.lines))) != self._printed:
@@ -95,11 +96,8 @@ class TaskView:
         if now is None:
             away = followed.away(name)
             words = filter(None, (followed.live.get("version"), away and f"was away for {away}"))
-            return (
-                sheet.mark("ok"),
-                ", ".join(words) or "done",
-                between(rows[0]["begin"], rows[-1]["end"] or rows[-1]["begin"]),
-            )
+            took = between(rows[0]["begin"], rows[-1]["begin"])
+            return sheet.mark("ok"), ", ".join(words) or "done", took
         if rows[0]["begin"] is None:
             return sheet.mark("later"), "", ""
         step, progress = f"{now['name']} ({now['order']} of {len(rows) - 1})", now["progress"]
@@ -119,8 +117,8 @@ def of_cluster(sheet: Sheet, live: Document) -> None:
     sheet.fields({"cluster": live.get("health"), "clients": live.get("clients")}, indent=2)
 
 
-def next_steps(sheet: Sheet, summary: Document) -> None:
-    """Add what a person must do. Each command has a line of its own."""
+def next_steps(sheet: Sheet, summary: Document, task: Document | None = None) -> None:
+    """Add what a person must do. Each command has a line of its own, and calls `task` by its cluster."""
     for one in summary["commands"]:
         sheet.command(one)
     for step in summary["steps"]:
@@ -130,7 +128,7 @@ def next_steps(sheet: Sheet, summary: Document) -> None:
             sheet.command(one)
     for action in summary["actions"]:
         if action["main"] and action["command"]:
-            sheet.blank().text(f"{action['label']}:").command(action["command"])
+            sheet.blank().text(f"{action['label']}:").command(by_name(action["command"], task or {}))
 
 
 def verdict(followed: Followed) -> tuple[str, str]:

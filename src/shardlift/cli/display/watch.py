@@ -12,6 +12,7 @@ from shardlift.cli.display.following import Followed
 from shardlift.cli.display.interruption import what_is_left, working
 from shardlift.cli.display.keys import listening
 from shardlift.cli.display.layout import Sheet
+from shardlift.cli.display.naming import by_name
 from shardlift.cli.display.output import print_json, say, stderr, stdout
 from shardlift.cli.display.questions import at_terminal
 from shardlift.cli.display.screen import Screen, bar, can_redraw, log
@@ -31,7 +32,7 @@ def watch_task(session: Session, task_id: str, *, as_json: bool, since: int | No
 
     Returns 0 if the task succeeded, 1 if not, and 130 after Ctrl-C.
     """
-    client, cluster_id = session.client(), None
+    client, cluster_id, followed = session.client(), None, None
     try:
         followed = Followed(client.get("tasks", task_id, summary=True))
         cluster_id, task_id = followed.task["cluster_id"], followed.task["task_id"]
@@ -41,7 +42,7 @@ def watch_task(session: Session, task_id: str, *, as_json: bool, since: int | No
             _Watcher(session, followed, since, may_ask=not as_json).follow()
     except KeyboardInterrupt:
         again, end = command("shardlift task watch {}", task_id), command("shardlift task abort {} --watch", task_id)
-        say(what_is_left(session, cluster_id, again, end))
+        say(_named(what_is_left(session, cluster_id, again, end), followed))
         return INTERRUPTED
     _print_end(followed)
     if as_json:
@@ -118,8 +119,13 @@ def _print_end(followed: Followed, hop: str = "") -> None:
     sheet, (state, sentence), name = Sheet(stderr()), verdict(followed), followed.task["task_id"]
     _headline(sheet, state, f"{hop}: {sentence}" if hop else sentence)
     retry, abort = command("shardlift task retry {} --watch", name), command("shardlift task abort {}", name)
-    after_verdict(sheet, followed, retry, abort)
+    after_verdict(sheet, followed, _named(retry, followed), _named(abort, followed))
     sheet.print()
+
+
+def _named(words: str, followed: Followed | None) -> str:
+    """A log keeps the id: when somebody reads it, the name of the cluster may mean a newer task."""
+    return by_name(words, followed.told) if followed and stderr().is_terminal else words
 
 
 def _headline(sheet: Sheet, state: str, sentence: str) -> None:
@@ -157,7 +163,8 @@ def watch_upgrade_path(session: Session, ref: str, *, as_json: bool, is_new: boo
 def _follow_hops(session: Session, path: Document, *, may_ask: bool, is_new: bool) -> Document:
     """Show each hop's task. Return the path once it has ended or waits for a person."""
     client, known = session.client(), 0 if is_new else path["hop"]
-    shown = known if known and path["hops"][known - 1]["status"] == TaskStatus.SUCCESS else max(known - 1, 0)
+    is_past = known and known < path["hops_total"] and path["hops"][known - 1]["status"] == TaskStatus.SUCCESS
+    shown = known if is_past else max(known - 1, 0)
     while True:  # ends with the path; each task is bounded in time
         path = _wait_for_hop(client, path, shown)
         if path["hop"] <= shown:
@@ -206,9 +213,9 @@ def _draw_path(sheet: Sheet, path: Document) -> None:
 def _print_end_of_path(client: Client, ref: str, path: Document) -> None:
     sheet, hops = Sheet(stderr()), path["hops"]
     done = sum(hop["status"] == TaskStatus.SUCCESS for hop in hops)
-    if path["status"] == UpgradePathStatus.SUCCESS:
-        _headline(sheet, "ok", f"{ref} has reached {hops[-1]['to'] or hops[-1]['image_id']}: all hops are done.")
-    elif path["status"] != UpgradePathStatus.RUNNING:
+    if path["status"] == UpgradePathStatus.SUCCESS:  # its last hop has said so
+        return
+    if path["status"] != UpgradePathStatus.RUNNING:
         _headline(sheet, "warn", f"The upgrade path of {ref} has ended after {done} of {len(hops)} hops.")
     elif done == path["hop"]:  # a hop that has failed has said what to do
         if summary := client.get("clusters", path["cluster_id"], "route", summary=True).get("summary"):

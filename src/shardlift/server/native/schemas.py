@@ -319,7 +319,6 @@ class SummaryDocument(Document):
 class LiveDocument(Document):
     """What `--watch` shows around a summary. Its texts are for people, may change, and may be empty."""
 
-    cluster: Text = Field(description="Name of the cluster")
     title: Text = Field(description="What the task does", examples=["upgrade to OpenSearch 3.8.0"])
     version: Text = Field(description="The version that an upgrade leads to")
     health: Text = Field(description="The health of the cluster, with its reason")
@@ -677,6 +676,7 @@ class TaskDocument(TaskHead):
     )
     steps: list[StepDocument] = Field(description="13 sub-steps of each node, in plan order")
     summary: SummaryDocument | None = Field(default=None, description="How it stands; null unless the call asks for it")
+    live: LiveDocument | None = Field(default=None, description="What `--watch` adds; null without `summary`")
     cluster_name: str | None = Field(default=None, description="Name of its cluster; null without `summary`")
     ref: str | None = Field(
         default=None,
@@ -828,6 +828,8 @@ class UpgradePathDocument(Document):
     created_at: Moment = Field(description="ISO 8601, UTC")
     ended_at: Moment | None = Field(description="ISO 8601, UTC; null while it is RUNNING")
     hops: list[HopDocument] = Field(description="In order")
+    summary: SummaryDocument | None = Field(default=None, description="How its cluster stands; null unless asked for")
+    live: LiveDocument | None = Field(default=None, description="What `--watch` adds; null without `summary`")
 
     @classmethod
     def of(cls, upgrade_path: UpgradePath, images: Mapping[str, Image], task: Task | None) -> Self:

@@ -5,12 +5,18 @@ from __future__ import annotations
 from typing import TypeVar
 
 from shardlift.access.rights import Right, may
-from shardlift.model import Task
-from shardlift.server.native.schemas import CheckAnswer, NowDocument, SummaryDocument, UpgradePathReportDocument
+from shardlift.server.native.schemas import (
+    CheckAnswer,
+    LiveDocument,
+    NowDocument,
+    SummaryDocument,
+    UpgradePathReportDocument,
+)
 from shardlift.service.service import Service
-from shardlift.summary import standings, summaries
+from shardlift.summary import summaries
 from shardlift.summary.brief import brief
 from shardlift.summary.data import Summary
+from shardlift.summary.live import live
 from shardlift.summary.standing import Standing
 from shardlift.summary.wording import joined
 
@@ -36,11 +42,14 @@ async def summary_of_cluster(service: Service, standing: Standing) -> SummaryDoc
     )
 
 
-async def summary_of_task(service: Service, task: Task) -> SummaryDocument:
-    standing = await standings.of_cluster(service, await service.cluster(task.cluster_id), task)
+async def summary_of_task(service: Service, standing: Standing) -> SummaryDocument:
     return SummaryDocument.model_validate(
         await summaries.of_work(service, standing, may_act=may(Right.RUN_TASKS), may_rebuild=may(Right.REBUILD_INDICES))
     )
+
+
+def live_of(standing: Standing) -> LiveDocument:
+    return LiveDocument.model_validate(live(standing))
 
 
 def with_verdict(answer: Checked, verdict: Summary) -> Checked:

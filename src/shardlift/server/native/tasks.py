@@ -37,7 +37,7 @@ from shardlift.server.native.schemas import (
     TaskPage,
     UpgradeBody,
 )
-from shardlift.server.native.summaries import now_of, summary_of_cluster, summary_of_task, with_verdict
+from shardlift.server.native.summaries import live_of, now_of, summary_of_cluster, summary_of_task, with_verdict
 from shardlift.server.waiting import unless_gone, waiting_of
 from shardlift.service.service import Service
 from shardlift.summary import standings, summaries
@@ -194,8 +194,9 @@ async def show_task(
     else:
         made = _task(caller, task)
     if summary:
-        made.cluster_name = (await caller.service.cluster(task.cluster_id)).name
-        made.summary = await summary_of_task(caller.service, task)
+        standing = await standings.of_cluster(caller.service, await caller.service.cluster(task.cluster_id), task)
+        made.cluster_name, made.live = standing.cluster.name, live_of(standing)
+        made.summary = await summary_of_task(caller.service, standing)
         made.ref = await ref_of(caller, task, made.cluster_name)
     return made
 

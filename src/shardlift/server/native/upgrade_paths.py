@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from fastapi import APIRouter
+from fastapi import APIRouter, Query
 from pydantic import Field
 
 from shardlift.access.rights import Right, serves
@@ -16,11 +16,11 @@ from shardlift.server.css.schemas import Truth
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster, ToCheck
 from shardlift.server.native.schemas import UpgradeBody, UpgradePathDocument, UpgradePathReportDocument
-from shardlift.server.native.summaries import with_verdict
+from shardlift.server.native.summaries import live_of, summary_of_cluster, with_verdict
 from shardlift.server.native.tasks import upgrade_request_of
 from shardlift.service.service import Service
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
-from shardlift.summary import summaries
+from shardlift.summary import standings, summaries
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/route", tags=["native"])
 
@@ -41,9 +41,17 @@ class UpgradePathBody(UpgradeBody):
 
 @router.get("", summary="The cluster's upgrade path")
 @serves(Right.READ)
-async def show_route(found: OfCluster) -> UpgradePathDocument:
+async def show_route(
+    found: OfCluster,
+    *,
+    summary: Annotated[bool, Query(description="Whether to ask the cluster, for `summary`")] = False,
+) -> UpgradePathDocument:
     """The newest one, even if it has ended; 404 without one."""
-    return await path_document(found.service, await found.service.upgrade_paths.newest(found.cluster))
+    made = await path_document(found.service, await found.service.upgrade_paths.newest(found.cluster))
+    if summary:
+        standing = await standings.of_cluster(found.service, found.cluster)
+        made.summary, made.live = await summary_of_cluster(found.service, standing), live_of(standing)
+    return made
 
 
 @router.post("/checks", summary="Finds and checks an upgrade path", openapi_extra=body_of(UpgradePathBody))
