@@ -62,7 +62,7 @@ docs: $(STAMP) ## write the lists of commands, settings, rules, calls and errors
 pictures: $(STAMP) ## docs/images: the drawing of an upgrade, the terminal, and the page during a real upgrade under load
 	@$(PROGRAMS) chromium
 	@PYTHONPATH=. $(BIN)/python tools/upgrade_drawing.py
-	@$(BIN)/python tools/terminal_picture.py
+	@PYTHONPATH=. $(BIN)/python tools/terminal_picture.py
 	@PYTHONPATH=. $(BIN)/python tools/page_pictures.py $(ARGS)
 
 test-ssh: $(STAMP) ## one real upgrade of three hosts over SSH by apt, with a crash after each sub-step; needs root

@@ -1,54 +1,115 @@
-"""Draw the terminal for the manual: one moment of `shardlift upgrade --watch` on a simulated cluster."""
+"""Film `shardlift upgrade --watch` on a simulated cluster, in a pseudo-terminal, and write it as an animated SVG.
+
+The frames stand below each other, and a CSS animation moves them past the window. Without it, one of them stays.
+"""
 
 from __future__ import annotations
 
-import io
 import os
-import pty
 import re
-import subprocess
-import sys
 import tempfile
+import time
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
+from html import escape
+from itertools import pairwise
 from pathlib import Path
+from threading import Thread, Timer
 
+from rich.cells import cell_len
 from rich.console import Console
 from rich.text import Text
+from tests.support.terminal import screens, terminal
 
 TARGET = Path(__file__).parents[1] / "docs" / "images" / "terminal.svg"
-CREATE = "cluster create books --driver sim --image opensearch:2.19.4 --zones a,b,c --data 20GiB --speed 2"
-UPGRADE = "upgrade books --to opensearch:3.8.0 --watch"
-MOMENT = r"(?=.*2 of 3)(?=.*Node start +RUNNING)"
-COLUMNS = 118
-# A live view moves the cursor up and erases lines before it draws them again.
-REDRAWN = re.compile(r"(?:\r?\x1b\[(?:1A|2K))+")
-# A picture in a repository may load no font.
-WEB_FONT = re.compile(r"@font-face \{.*?\}\n", re.DOTALL)
+CREATE = "cluster create prod --driver sim --image opensearch:2.19.4 --zones a,b,c --data 2GiB --speed 6"
+UPGRADE = "upgrade prod --to 3.8 --canary --watch"
+STILL = r"(?=.*node 2 of 3)(?=.*Node start)(?=.*yellow)"
+COLUMNS = 84
+FRAME_S, READING_S, END_S, WHOLE_S = 0.25, 3.0, 4.0, 0.02
+CELL, LINE, EDGE = 8.4, 19, 16  # pixels
+COLOURS = {1: "#ff7b72", 2: "#56d364", 3: "#e3b341", 6: "#56b6e8"}  # by their numbers in ANSI
+# The glyphs of other characters may come from a font with another width, so each run gets its own place.
+RUN = re.compile(r"[!-~]+(?: [!-~]+)*|([^ -~])\1*")
 
 
-def draw(command: str, output: str, pattern: str) -> str:
-    """Return the SVG of the last update that matches the pattern. `output` is what the terminal received."""
-    moments = [Text.from_ansi(part.strip()) for part in REDRAWN.split(output.replace("\r\n", "\n"))]
-    moment = [one for one in moments if re.search(pattern, one.plain, re.DOTALL)][-1]
-    console = Console(record=True, width=COLUMNS, file=io.StringIO(), force_terminal=True, color_system="truecolor")
-    console.print(Text(f"$ {command}\n", style="bold"))
-    console.print(moment, soft_wrap=True)
-    return WEB_FONT.sub("", console.export_svg(title="shardlift"))
+def film(home: Path) -> list[Text]:
+    """Return the screen at equal steps of time. A person reads the question, and approves."""
+    seen: list[tuple[float, int]] = []
+    with terminal(UPGRADE.split(), home, columns=COLUMNS, rows=30) as person:
+        answer = Timer(READING_S, person.type, ["y"])
+        while person.read():
+            seen.append((time.monotonic(), len(person.received)))
+            if answer.ident is None and b"Press y" in person.received:
+                answer.start()
+        if person.end():
+            raise SystemExit(f"the upgrade has failed:\n{person.screen}")
+    whole = [one for one, after in pairwise(seen) if after[0] - one[0] > WHOLE_S] + seen[-1:]  # not half drawn
+    times = [at_s - whole[0][0] for at_s, _ in whole]
+    ends = [whole[bisect_right(times, at * FRAME_S) - 1][1] for at in range(int((times[-1] + END_S) / FRAME_S))]
+    prompt = f"\x1b[1m$ shardlift {UPGRADE}\x1b[0m\n"
+    return [Text.from_ansi(prompt + "".join(screens(person.received[:end])[-1:])) for end in ends]
+
+
+def runs(line: Text) -> Iterator[str]:
+    column = 0
+    for words, style, _ in line.render(Console()):
+        look = ""
+        if style and style.color and style.color.number in COLOURS:
+            look += f' fill="{COLOURS[style.color.number]}"'
+        look += ' class="b"' if style and style.bold else ' class="d"' if style and style.dim else ""
+        for run in RUN.finditer(words):
+            left, width = (column + cell_len(words[: run.start()])) * CELL, cell_len(run[0]) * CELL
+            place = f'x="{left:.1f}" textLength="{width:.1f}" lengthAdjust="spacingAndGlyphs"'
+            yield f"<text {place}{look}>{escape(run[0])}</text>"
+        column += cell_len(words)
+
+
+def picture(frames: Sequence[Text], still: int) -> str:
+    """Return the SVG. Each distinct line is in it once."""
+    pages = [frame.split("\n") for frame in frames]
+    width, height = round(COLUMNS * CELL) + 2 * EDGE, max(map(len, pages)) * LINE + 2 * EDGE
+    lines: dict[str, int] = {}
+    strip = []
+    for number, page in enumerate(pages):
+        drawn = [(at, shape) for at, line in enumerate(page) if (shape := "".join(runs(line)))]
+        uses = (f'<use href="#l{lines.setdefault(shape, len(lines))}" y="{at * LINE}"/>' for at, shape in drawn)
+        strip.append(f'<g transform="translate({EDGE} {number * height + EDGE + 14})">{"".join(uses)}</g>\n')
+    shapes = "".join(f'<g id="l{number}">{shape}</g>\n' for shape, number in lines.items())
+    return f"""<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}" height="{height}">
+<title>shardlift {UPGRADE}</title>
+<style>
+.b {{ font-weight: bold }}
+.d {{ opacity: .6 }}
+@keyframes film {{ from {{ transform: translateY(0) }} to {{ transform: translateY(-{len(pages) * height}px) }} }}
+#film {{ animation: film {len(pages) * FRAME_S}s steps({len(pages)}) infinite }}
+@media (prefers-reduced-motion) {{ #film {{ animation: none }} }}
+</style>
+<defs>
+{shapes}</defs>
+<rect width="{width}" height="{height}" rx="8" fill="#161b22"/>
+<svg width="{width}" height="{height}" fill="#e6edf3" font-size="14"
+ font-family="ui-monospace, Menlo, Consolas, 'DejaVu Sans Mono', monospace">
+<g id="film" transform="translate(0 -{still * height})">
+{"".join(strip)}</g>
+</svg>
+</svg>
+"""
 
 
 def main() -> None:
-    seen = bytearray()
-
-    def read(terminal: int) -> bytes:
-        data = os.read(terminal, 65_536)
-        seen.extend(data)
-        return data
-
-    with tempfile.TemporaryDirectory() as home:
-        os.environ |= {"SHARDLIFT_HOME": home, "COLUMNS": str(COLUMNS), "LINES": "40", "TERM": "xterm-256color"}
-        program = str(Path(sys.executable).with_name("shardlift"))
-        subprocess.run([program, *CREATE.split()], check=True)
-        pty.spawn([program, *UPGRADE.split()], read)
-    TARGET.write_text(draw(f"shardlift {UPGRADE}", seen.decode("utf-8", "replace"), MOMENT), "utf-8")
+    os.environ.pop("SHARDLIFT_URL", None)
+    with tempfile.TemporaryDirectory() as folder:
+        home = Path(folder)
+        with terminal(CREATE.split(), home) as created:
+            if created.end():
+                raise SystemExit(created.screen)
+        with terminal(["serve", "--port", "0"], home) as server:
+            server.until("serving")
+            Thread(target=server.end, daemon=True).start()  # its log must not fill the terminal
+            frames = film(home)
+    still = next(at for at, frame in enumerate(frames) if re.match(STILL, frame.plain, re.DOTALL))
+    TARGET.write_text(picture(frames, still), "utf-8")
 
 
 if __name__ == "__main__":

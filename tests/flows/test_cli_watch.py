@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 
 from tests.support.quick_start import Shardlift
+from tests.support.terminal import logged, terminal, too_wide
 
 TO = ("--to", "opensearch:3.4.0")
 
@@ -186,3 +187,33 @@ def test_a_failed_upgrade_says_what_to_do_until_someone_aborts_it(books: Call, m
     assert code == 0
     assert "it did not start" in err
     assert "task retry" not in err
+
+
+def test_a_key_answers_the_wait_for_approval(books: Call, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine must not let it run out
+    with terminal(["upgrade", "books", *TO, "--canary", "--watch"], fast_home, env={"NO_COLOR": "1"}) as person:
+        person.type("y\ny")
+        assert "\n  shardlift task approve books\n" in person.until("Press y")
+        assert (task_of(books)["approved"], person.echoes) == (False, False)
+        person.type("y")
+        assert (person.end(), person.echoes) == (0, True)
+    assert person.screen.splitlines()[-1].startswith("✓ books runs OpenSearch 3.4.0: 3 nodes in ")
+    assert "upgrades node" not in person.screen, "nothing of the view stays"
+    assert [too_wide(one.plain, 80) for one in person.frames] == [[]] * len(person.frames)
+
+
+def test_the_question_ends_with_a_signal_or_the_approval_of_somebody_else(books: Call, fast_home: Path) -> None:
+    watch = ["task", "watch", "books"]
+    with serving() as server:
+        server.says("serving")
+        assert books("upgrade", "books", *TO, "--canary")[0] == 0
+        for number, code in ((signal.SIGINT, 130), (signal.SIGTERM, -signal.SIGTERM)):
+            with terminal(watch, fast_home) as person:
+                person.until("Press y")
+                person.process.send_signal(number)
+                assert (person.end(), person.echoes) == (code, True)
+        with terminal(watch, fast_home, env={"TERM": "dumb"}) as person:
+            person.until("waits for approval.*Press y")
+            assert books("task", "approve", "books")[0] == 0
+            assert (person.end(), person.echoes) == (0, True)
+    assert logged(person.screen)[-1].startswith("books runs OpenSearch 3.4.0")

@@ -36,13 +36,26 @@ def logged(output: str) -> list[str]:
     return re.findall(r"^\d\d:\d\d:\d\d (.*)", output, re.MULTILINE)
 
 
+def screens(received: bytes) -> list[str]:
+    """Return the screen before each redrawing, and at the end, with the escapes for its colours."""
+    output = _CURSOR.sub("", received.decode("utf-8", "replace")).replace("\r\n", "\n")
+    lines, found = [""], []
+    for at, part in enumerate(parts := _REDRAWN.split(output)):
+        if at % 2:
+            lines = [*lines[: max(len(lines) - 1 - part.count("1A"), 0)], ""]
+        elif part or at == len(parts) - 1 > 0:
+            lines[-1:] = part.split("\n")
+            found.append("\n".join(lines).rstrip())
+    return found
+
+
 class Terminal:
     """One running command."""
 
     def __init__(self, process: subprocess.Popen, side: int) -> None:
         self.process = process
         self._side = side
-        self._received = b""
+        self.received = b""
 
     def read(self) -> bool:
         """Wait for more output. Return False once the command has closed the terminal."""
@@ -50,7 +63,7 @@ class Terminal:
         data = b""
         with suppress(OSError):
             data = os.read(self._side, 65_536)
-        self._received += data
+        self.received += data
         return bool(data)
 
     def until(self, pattern: str) -> str:
@@ -69,17 +82,15 @@ class Terminal:
         return self.process.wait()
 
     @property
+    def echoes(self) -> bool:
+        """Whether the terminal shows what people type, and reads whole lines, as a shell expects it."""
+        usual = termios.ECHO | termios.ICANON
+        return termios.tcgetattr(self._side)[3] & usual == usual
+
+    @property
     def frames(self) -> list[Text]:
         """The screen before each redrawing, and now, with its colours."""
-        output = _CURSOR.sub("", self._received.decode("utf-8", "replace")).replace("\r\n", "\n")
-        lines, frames = [""], []
-        for at, part in enumerate(parts := _REDRAWN.split(output)):
-            if at % 2:
-                lines = [*lines[: max(len(lines) - 1 - part.count("1A"), 0)], ""]
-            elif part or at == len(parts) - 1 > 0:
-                lines[-1:] = part.split("\n")
-                frames.append(Text.from_ansi("\n".join(lines).rstrip()))
-        return frames
+        return [Text.from_ansi(one) for one in screens(self.received)]
 
     @property
     def screen(self) -> str:

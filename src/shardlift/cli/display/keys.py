@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import os
 import select
-import sys
 import termios
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import Any
+from typing import IO, Any
 
 from shardlift.cli.display.screen import before_signals, in_background
 
@@ -18,22 +17,23 @@ _LOCAL_MODES, _CHARACTERS = 3, 6  # places in the attributes of a terminal
 
 
 class Keys:
-    """Reads the terminal of stdin. `ready`: the question may be shown.
+    """Reads a terminal. `ready`: the question may be shown.
 
     Only a `y` counts that comes alone, after the question and after a moment without keys. So nothing approves that
     was typed ahead or pasted, and neither does a word that somebody types for the shell.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, file: IO[str], quiet_s: float) -> None:
+        self.file, self.quiet_s = file, quiet_s
         self.ready = False
-        self._terminal = sys.stdin.fileno()
+        self._terminal = file.fileno()
         self._usual: list[Any] | None = None
         self._last_key_s = 0.0
 
     def says_yes(self) -> bool:
         """Look at the keys, without waiting. Call it several times a second."""
         with suppress(OSError, termios.error):  # the terminal has gone
-            if not in_background(sys.stdin):
+            if not in_background(self.file):
                 return self._read()
         self.ready = False
         return False
@@ -46,7 +46,7 @@ class Keys:
             modes[_CHARACTERS][termios.VMIN], modes[_CHARACTERS][termios.VTIME] = 0, 0
             termios.tcsetattr(self._terminal, termios.TCSAFLUSH, modes)
             self.ready, self._last_key_s = False, now_s
-        quiet = now_s - self._last_key_s >= _QUIET_S
+        quiet = now_s - self._last_key_s >= self.quiet_s
         typed = os.read(self._terminal, 4096) if select.select([self._terminal], [], [], 0)[0] else b""
         if typed:
             self._last_key_s = now_s
@@ -57,15 +57,15 @@ class Keys:
     def restore(self) -> None:
         """Give the terminal its modes back. Keys that were meant for the question do not reach the shell."""
         usual, self._usual, self.ready = self._usual, None, False
-        if usual is not None and not in_background(sys.stdin):
+        if usual is not None and not in_background(self.file):
             with suppress(termios.error):
                 termios.tcsetattr(self._terminal, termios.TCSAFLUSH, usual)
 
 
 @contextmanager
-def listening() -> Iterator[Keys]:
-    """Restore the terminal however the block or the process ends. stdin must be a terminal."""
-    keys = Keys()
+def listening(file: IO[str], quiet_s: float = _QUIET_S) -> Iterator[Keys]:
+    """Restore the terminal however the block or the process ends."""
+    keys = Keys(file, quiet_s)
     with before_signals(keys.restore):
         try:
             yield keys

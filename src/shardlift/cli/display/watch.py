@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import sys
 import time
 from contextlib import nullcontext
 
@@ -90,7 +91,7 @@ class _Watcher:
     def _ask(self) -> None:
         """Ask until the wait for the approval ends, by a key here or by somebody else."""
         followed, look_s = self._followed, time.monotonic() + _ASKING_S
-        with listening() as keys:
+        with listening(sys.stdin) as keys:
             while followed.waits_for_people == WaitKind.APPROVAL and not keys.says_yes():
                 self._set_question(is_open=keys.ready)
                 self._client.sleep(_KEY_S)
