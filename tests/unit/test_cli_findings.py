@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import json
+
+import pytest
+
 from shardlift.cli.display.output import print_findings
 from shardlift.model import Finding
 from shardlift.summary.of_check import verdict
+from tests.remedies.reading import commands, ways
 from tests.support.clusters.samples import IMAGE, make_cluster
 
 
@@ -23,18 +28,42 @@ MANY = [
 def test_equal_findings_are_printed_once_and_hide_no_other(capsys) -> None:
     print_findings(MANY)
     lines = capsys.readouterr().out.splitlines()
-    assert lines[::3] == [
-        "block: index_compatible: logs-0, logs-1, logs-2, logs-3, logs-4 and 4995 more: index_compatible fails",
-        "block: java_available: n1: java_available fails",
-        "block: disk_watermarks: n0, n1, n2, n3, n4 and 495 more: disk_watermarks fails",
+    assert lines[:5] == [
+        "✗ index_compatible fails  [index_compatible]",
+        "    logs-0, logs-1, logs-2, logs-3, logs-4 and 4995 more",
+        "    Seen: seen",
+        "    For logs-0:",
+        "      DELETE logs-0",
     ]
-    assert lines[2] == "  remedy: for logs-0: DELETE logs-0 (--json has the others)"
-    assert lines[8] == "  remedy: free the disk"
+    assert [line for line in lines if line.startswith("✗")][1:] == [
+        "✗ java_available fails  [java_available]",
+        "✗ disk_watermarks fails  [disk_watermarks]",
+    ]
+    assert lines[-3:] == ["    n0, n1, n2, n3, n4 and 495 more", "    Seen: seen", "    Free the disk"]
 
 
 def test_a_few_keep_their_own_remedies(capsys) -> None:
     print_findings(MANY[:3])
-    assert capsys.readouterr().out.splitlines()[2::3] == [f"  remedy: DELETE logs-{at}" for at in range(3)]
+    assert capsys.readouterr().out.splitlines()[3::5] == [f"      DELETE logs-{at}" for at in range(3)]
+
+
+@pytest.mark.parametrize(
+    "remedy",
+    [
+        'PUT a,b/_settings {"x": "} and {"} and PUT c/_settings {"y": {"z": null}}, and wait for green',
+        "`shardlift reindex 'a b' --for opensearch:3.4.0` does; or PUT a/_block/write, if so; or DELETE %252a.",
+        "choose another (`shardlift image list`), or POST _dangling/UUID?accept_data_loss=true: it imports",
+    ],
+)
+def test_each_line_to_copy_is_exactly_what_the_tests_of_remedies_carry_out(remedy: str, capsys, monkeypatch) -> None:
+    monkeypatch.setenv("TTY_COMPATIBLE", "1")
+    monkeypatch.setenv("COLUMNS", "40")
+    print_findings([found("rule", "n1", remedy)])
+    lines = [line.strip() for line in capsys.readouterr().out.splitlines() if line.startswith(" " * 6)]
+    requests = [one for way in ways(remedy) for one in way.requests]
+    assert lines == commands(remedy) + [
+        f"{method} {path[1:]}" + (f" {json.dumps(body)}" if body else "") for method, path, body in requests
+    ]
 
 
 def test_the_verdict_counts_them_as_one_problem() -> None:

@@ -117,10 +117,10 @@ def test_a_narrow_terminal_loses_no_word_of_a_finding(monkeypatch) -> None:
     main, terminal = pty.openpty()
     with os.fdopen(terminal, "w") as screen, os.fdopen(main, "r", newline="") as seen:
         monkeypatch.setattr("sys.stdout", screen)
-        output.print_findings([replace(FINDING, reason="r" * 150, remedy="m" * 150).as_dict()])
+        output.print_findings([replace(FINDING, reason="R" * 150, remedy="M" * 150).as_dict()])
         output.print_table(["A", "B"], [["a" * 70, "b" * 70]], empty="")
         screen.write("end\n")
         screen.flush()
         text = "".join(iter(seen.readline, "end\r\n"))
-    for words in (FINDING.rule, "r" * 150, "m" * 150, "a" * 70, "b" * 70):
+    for words in (FINDING.rule, "R" * 150, "M" * 150, "a" * 70, "b" * 70):
         assert words in text

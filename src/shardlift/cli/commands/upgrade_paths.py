@@ -140,8 +140,7 @@ def print_upgrade_path_report(report: Document, *, reindex: bool = False) -> Non
     ]
     columns = ["HOP", "FROM", "TO", "STRATEGY", "NODES", "TO COPY", "DOWNLOAD", "IN THE WAY"]
     print_table(columns, rows, empty="")
-    for number, hop in hops:
-        print_findings(hop["findings"], f"hop {number}: ")
+    print_findings(one for _, hop in hops for one in hop["findings"])
     for number, hop in hops:
         if hop["rebuild_first"]:
             say(rebuild_text(number, hop["from"], hop["to"], hop["rebuild_first"], reindex=reindex))

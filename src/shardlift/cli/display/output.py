@@ -11,9 +11,9 @@ import typer
 from rich.console import Console
 from rich.text import Text
 
+from shardlift.cli.display.findings import add_findings
 from shardlift.cli.display.layout import PIPE_WIDTH, Sheet
 from shardlift.errors import RefusedError, ShardliftError
-from shardlift.text.readable import folded
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -61,14 +61,9 @@ def print_table(
         say(empty)
 
 
-def print_findings(findings: Iterable[Mapping[str, str]], where: str = "", console: Console | None = None) -> None:
-    """Print findings, on stdout by default: the reason first, then the evidence and the remedy."""
-    sheet = Sheet(console or stdout())
-    for found in folded(findings):
-        lead = Text(f"{found['severity']}: ", "bold red" if found["severity"] == "block" else "bold")
-        sheet.text(f"{where}{found['rule']}: {found['subject']}: {found['reason']}", lead=lead, hang=2)
-        sheet.text(found["evidence"], indent=2, lead="seen: ").text(found["remedy"], indent=2, lead="remedy: ")
-    sheet.print()
+def print_findings(findings: Iterable[Mapping[str, str]], console: Console | None = None) -> None:
+    """Print findings, on stdout by default."""
+    add_findings(Sheet(console or stdout()), findings).print()
 
 
 def say(text: str, lead: str = "") -> None:
@@ -86,20 +81,22 @@ def _message(sheet: Sheet, text: str, lead: Text | str = "") -> Sheet:
 
 
 def print_error(error: ShardliftError, *, as_json: bool) -> None:
-    """On stderr: `error:`, the offending field and value, and `remedy:` or each finding with its own remedy.
+    """On stderr: `error:`, the offending field and value, and `remedy:`. A refusal by rules looks like a check.
 
     With --json one document on stdout too: a caller that reads stdout as JSON gets one in every case.
     """
     if as_json:
         print_json(error.as_dict())
+    if isinstance(error, RefusedError) and error.findings:
+        sheet = Sheet(stderr()).headline("block", f"{error.message}.")
+        add_findings(sheet, [finding.as_dict() for finding in error.findings]).print()
+        return
     sheet = _message(Sheet(stderr()), error.message, Text("error: ", "bold red"))
     if error.field is not None and error.value is not None:
         sheet.text(error.value, indent=2, lead=f"{error.field}: ")
-    findings = error.findings if isinstance(error, RefusedError) else ()
-    if error.remedy is not None and not findings:
+    if error.remedy is not None:
         _message(sheet, error.remedy, Text("remedy: ", "bold"))
     sheet.print()
-    print_findings([finding.as_dict() for finding in findings], console=sheet.console)
 
 
 def print_unexpected(error: BaseException, log: Path, *, as_json: bool) -> None:

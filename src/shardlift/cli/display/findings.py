@@ -1,0 +1,85 @@
+"""Findings for a person: the reason and its rule, then the subjects, the evidence and the remedy."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
+
+from rich.cells import cell_len
+from rich.text import Text
+
+from shardlift.cli.display.layout import Sheet
+from shardlift.text.printed import printable
+from shardlift.text.readable import folded
+
+_INDENT = 4
+_RULE_COLUMN_MAX = 100  # further right, the eye loses the line
+_MARK = 2  # columns
+_TO_COPY = re.compile(r"`(?P<command>[^` ]++ [^`]++)`|\b(?:PUT|POST|DELETE) [\w%.,*/?=&:~-]++")
+_ENGINES = ("opensearch", "elasticsearch")
+
+
+def add_findings(
+    sheet: Sheet, findings: Iterable[Mapping[str, str]], *, cluster: str = "", to_mind: Collection[str] = ()
+) -> Sheet:
+    """Add the findings, those that block first. `to_mind`: the rules whose warnings the verdict asks to act on."""
+
+    def state(found: Mapping[str, str]) -> str:
+        return "needs_operator" if found["severity"] == "warn" and found["rule"] in to_mind else found["severity"]
+
+    for found in sorted(folded(findings), key=state):  # block, needs_operator, warn
+        _title(sheet.blank(), state(found), _capital(found["reason"], found["subject"]), printable(found["rule"]))
+        if found["subject"] != cluster:
+            sheet.text(found["subject"], indent=_INDENT)
+        if found["evidence"]:
+            sheet.text(f"Seen: {found['evidence']}", indent=_INDENT, style="dim")
+        add_remedy(sheet, _capital(found["remedy"], found["subject"]), indent=_INDENT)
+    return sheet.blank()
+
+
+def add_remedy(sheet: Sheet, remedy: str, *, indent: int) -> Sheet:
+    """Add a text in which each command, and each request that changes something, gets a line of its own."""
+    for words, to_copy in _parts(remedy):
+        if to_copy:
+            sheet.command(words, indent=indent + 2)
+        elif plain := words.lstrip(",;:.) ").rstrip("( "):
+            sheet.text(plain, indent=indent)
+    return sheet
+
+
+def _parts(remedy: str) -> Iterator[tuple[str, bool]]:
+    at = 0
+    while found := _TO_COPY.search(remedy, at):
+        yield remedy[at : found.start()], False
+        at = found.end() if found["command"] else found.start() + len(found[0].rstrip(".,:"))
+        if not found["command"] and remedy.startswith(" {", at):
+            with suppress(ValueError, RecursionError):
+                at = json.JSONDecoder().raw_decode(remedy, at + 1)[1]
+        yield found["command"] or remedy[found.start() : at], True
+    yield remedy[at:], False
+
+
+def _title(sheet: Sheet, state: str, reason: str, rule: str) -> None:
+    """Add the reason, with the name of the rule at the right edge of its first line."""
+    lead = Text.assemble(sheet.mark(state), " ")
+    if not sheet.console.is_terminal:
+        sheet.text(f"{reason}  [{rule}]", lead=lead)
+        return
+    width, first = sheet.width, len(sheet.lines)
+    edge = min(width, _RULE_COLUMN_MAX) - cell_len(rule)
+    sheet.width = edge - _MARK
+    sheet.text(reason, lead=lead, style="" if state == "warn" else "bold")
+    sheet.width, line = width, sheet.lines[first]
+    if line.cell_len + _MARK <= edge:
+        line.append(" " * (edge - line.cell_len)).append(rule, "dim")
+    else:
+        sheet.text(rule, indent=_INDENT, style="dim")
+
+
+def _capital(words: str, subject: str) -> str:
+    """Return the words with a capital letter, unless they begin with a name."""
+    first = words.partition(" ")[0]
+    is_name = not first.rstrip(",:;").isalpha() or first in _ENGINES or first in subject.split(", ")
+    return words if is_name else words[:1].upper() + words[1:]
