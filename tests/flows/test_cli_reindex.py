@@ -32,7 +32,7 @@ def test_the_command_shows_asks_and_rebuilds(books, fast_home: Path) -> None:
     assert "can open all indices" in books("reindex", "books", *target)[2]
     age_file(fast_home)
     code, out, err = books("check", "books", "--to", "opensearch:3.4.0")
-    assert (code, "`shardlift reindex books --for opensearch:3.4.0`" in out) == (3, True), err
+    assert (code, " shardlift reindex books --for opensearch:3.4.0\n" in out) == (3, True), err
     code, out, err = books("reindex", "books", *target)
     assert (code, "rebuilt-2-index-1" in out) == (2, True), err
     assert "nobody confirmed that this deletes 5 old indices" in err

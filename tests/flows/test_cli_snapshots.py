@@ -6,7 +6,7 @@ from __future__ import annotations
 def test_a_snapshot_is_taken_listed_and_deleted(books) -> None:
     code, out, _ = books("check", "books", "--to", "opensearch:3.4.0", "--backup-check")
     assert code == 3
-    assert "`shardlift snapshot create books`" in out
+    assert "      shardlift snapshot create books" in out.splitlines()
     assert "no snapshots" in books("snapshot", "list", "books")[2]
     code, taken, _ = books("snapshot", "create", "books", "--name", "before", "--json")
     assert (code, taken["state"], taken["failed_shards"], len(taken["indices"])) == (0, "SUCCESS", 0, 5)

@@ -172,14 +172,14 @@ def check(shardlift, tmp_path: Path) -> Callable[[RestCluster], tuple[int, str, 
         with serving(cluster) as url:
             code, out, err = shardlift("check", url, "--to", "opensearch:3.4.0", "--report", str(page))
         assert out, err
-        return code, out.splitlines()[0], out + page.read_text()
+        return code, out.splitlines()[0][2:], out + page.read_text()
 
     return run
 
 
 def test_two_masters_are_too_few_and_a_single_node_needs_a_downtime(check) -> None:
     refused = "books cannot go to OpenSearch 3.4.0 yet. Fix one thing first."
-    for nodes, remedy in ((2, "remedy: add 1 master-eligible nodes"), (1, "remedy: take a snapshot, stop the engine")):
+    for nodes, remedy in ((2, "Add 1 master-eligible node,"), (1, "Take a snapshot, stop the engine")):
         code, verdict, answer = check(RestCluster(THREE[:nodes]))
         assert (code, verdict) == (3, refused)
         assert remedy in answer
@@ -188,7 +188,8 @@ def test_two_masters_are_too_few_and_a_single_node_needs_a_downtime(check) -> No
 def test_a_cluster_that_someone_upgraded_halfway_can_go_on(check) -> None:
     code, verdict, answer = check(RestCluster((Member("data-0", "3.4.0"), *THREE[1:])))
     assert (code, verdict) == (0, "books can go to OpenSearch 3.4.0, if you mind one thing on its hosts.")
-    assert "Mind on the hosts:\nwarn: jvm_options_fit: data-1, data-2: " in answer
+    assert "[jvm_options_fit]\n    data-1, data-2\n" in answer
+    assert "<h2>Mind on the hosts</h2>" in answer
     assert answer.count("It is halfway there: 2 of 3 nodes to upgrade.") == 2, "on the terminal and on the page"
     assert "<td>data-1</td>" in answer
     assert "<td>data-0</td>" not in answer
@@ -213,7 +214,7 @@ def test_nodes_go_rack_by_rack_whatever_the_name_of_the_attribute(shardlift) -> 
 def test_new_indices_that_are_due_are_good_to_know(check) -> None:
     """Each ten minutes have one, and the upgrade takes up to twelve."""
     answer = check(RestCluster(THREE, indices=450, new_each_s=600))[2]
-    assert "new indices are due during the upgrade (about 1)" in answer
+    assert "New indices are due during the upgrade (about 1)" in answer
 
 
 def test_another_rolling_restart_has_to_end_first(check) -> None:
@@ -232,8 +233,9 @@ def test_another_rolling_restart_has_to_end_first(check) -> None:
 def test_missing_privileges_are_named_before_what_they_hide(check, shardlift) -> None:
     code, verdict, answer = check(RestCluster(THREE, refused=("/_snapshot", "/_nodes/stats")))
     assert (code, verdict) == (3, "Shardlift cannot judge books: the login lacks a privilege.")
-    assert "not read: GET /_snapshot/_status: the login lacks the privilege cluster:x/_snapshot" in answer
-    assert answer.count("`shardlift cluster role` prints") == 2
+    assert "Not read: GET /_snapshot/_status: the login lacks the privilege cluster:x/_snapshot" in answer
+    assert answer.count("once the login has the role that this prints") == 2
+    assert "\n    shardlift cluster role\n" in answer
     assert "can go to" in check(RestCluster(THREE, refused=("/_dangling",)))[1]
     with serving(RestCluster(THREE, refused=("/_cluster/state",))) as url:
         code, _, err = shardlift("check", url, "--to", "opensearch:3.4.0")
@@ -244,7 +246,7 @@ def test_node_names_may_have_spaces_and_any_letters(check) -> None:
     names = ("Knoten eins", "узел <b>2</b>", "節点\u202e3")
     code, _, answer = check(RestCluster([Member(name) for name in names]))
     assert code == 0
-    for shown in ("<td>Knoten eins</td>", "узел <b>2</b>  2.19.4", "<td>узел &lt;b&gt;2&lt;/b&gt;</td>"):
+    for shown in ("<td>Knoten eins</td>", "узел <b>2</b>  keeps", "<td>узел &lt;b&gt;2&lt;/b&gt;</td>"):
         assert shown in answer
     assert "<td>узел <b>" not in answer
     assert "\u202e" not in answer, "it would turn the rest of the line around"

@@ -87,8 +87,11 @@ def check_text(text: str, host: FakeHost) -> None:
     assert "\n- n1: curl" not in text
     for path in re.findall(rf"\b{_METHODS} (\S+)", text):
         assert "*" not in unquote(path) or "actions=" in path, path
-    for line in re.findall(r"`([a-z][^`]* [^`]*)`", text) + re.findall(
-        r"^- (?:\"[^\"]*\"|[^ ]*): (sudo .*)$", text, re.MULTILINE
+    own_lines = re.findall(r"^ {6}([a-z].*)$", text, re.MULTILINE)
+    for line in (
+        own_lines
+        + re.findall(r"`([a-z][^`]* [^`]*)`", text)
+        + re.findall(r"^- (?:\"[^\"]*\"|[^ ]*): (sudo .*)$", text, re.MULTILINE)
     ):
         assert host.run(line) == 0, line
     assert not host.has("seen")
@@ -97,7 +100,7 @@ def check_text(text: str, host: FakeHost) -> None:
 def test_terminal_report_and_runbook(url: str, host: FakeHost, shardlift: Callable[..., tuple[int, Any, str]]) -> None:
     report = host.folder / "report.html"
     code, out, err = shardlift("check", url, "--to", "opensearch:3.4.0", "--backup-check", "--report", str(report))
-    assert (code, "DELETE %252a" in out, "register a repository that works" in out) == (3, True, True), err
+    assert (code, "DELETE %252a" in out, "Register a repository that works" in out) == (3, True, True), err
     assert "shardlift snapshot create" not in out, "the name that the cluster gives itself is none of ours"
     check_text(out + err, host)
     assert "DELETE %252a" in report.read_text()

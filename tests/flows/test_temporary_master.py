@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.cli.display.forecast import print_forecast
+from shardlift.cli.display.check import check_sheet
 from shardlift.execution.executor import Event
 from shardlift.model import EngineKind, InstanceType, Task, TaskStatus
 from shardlift.model.requests import MigrateRequest
@@ -118,8 +118,8 @@ async def test_operators_can_see_it(lab: Lab, capsys: pytest.CaptureFixture[str]
     assert report.forecast is not None
     assert report.forecast.copies == 0
     shown = CheckAnswer.model_validate(report).model_dump(mode="json")
-    print_forecast(shown["forecast"], shown["plan"])
-    assert f"temporary master {SPARE_NAME} runs in {report.plan.nodes[0].to_zone}" in capsys.readouterr().err
+    check_sheet(shown, lab.cluster.name).print()
+    assert f"temporary master {SPARE_NAME} runs in {report.plan.nodes[0].to_zone}" in capsys.readouterr().out
     planned = shown["plan"]
     assert isinstance(planned, dict)
     assert [(one["spare"], one["spare_zone"]) for (one,) in planned["batches"]] == [

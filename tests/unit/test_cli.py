@@ -141,10 +141,8 @@ def test_check_reports_findings_and_ends_with_three_when_one_blocks(books):
     assert (code, out["ok"], len(out["plan"]["batches"])) == (0, True, 3)
     code, out, _ = books("check", "books", *TO, "--backup-check", "--json")
     assert (code, out["ok"], out["findings"][0]["rule"]) == (3, False, "indices_backed_up")
-    code, text, err = books("check", "books", "--to", " OpenSearch 3.4.0", "--backup-check")
-    assert code == 3
-    assert "remedy: run `shardlift snapshot create books`" in text
-    assert "books cannot go to OpenSearch 3.4.0 yet. Fix one thing first." in err
+    code, text, _ = books("check", "books", "--to", " OpenSearch 3.4.0", "--backup-check")
+    assert (code, text.splitlines()[0]) == (3, "✗ books cannot go to OpenSearch 3.4.0 yet. Fix one thing first.")
 
 
 def test_check_writes_its_report_for_a_known_cluster_too(books, tmp_path):
@@ -152,7 +150,7 @@ def test_check_writes_its_report_for_a_known_cluster_too(books, tmp_path):
     assert books("check", "books", *TO, "--report", str(page))[0] == 0
     text = page.read_text()
     assert "<h1>books can go to OpenSearch 3.4.0 now.</h1>" in text
-    assert "<dt>Runs</dt><dd>opensearch:2.19.4</dd>" in text
+    assert "<dt>Runs</dt><dd>OpenSearch 2.19.4</dd>" in text
     assert text.count("<td>books-ess-esn-") == 3, "the plan has all nodes"
     assert books("check", "books", *TO, "--backup-check", "--report", str(page))[0] == 3
     assert "yet. Fix one thing first.</h1>" in page.read_text()

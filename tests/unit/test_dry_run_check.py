@@ -7,7 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from shardlift.cli.display.forecast import print_forecast
+from shardlift.cli.display.forecast import add_plan
+from shardlift.cli.display.layout import Sheet
+from shardlift.cli.display.output import stdout
 from shardlift.errors import EngineError, RefusedError
 from shardlift.model import Severity, Strategy
 from shardlift.model.requests import UpgradeRequest
@@ -118,13 +120,13 @@ def test_the_command_line_prints_each_node_and_the_totals(capsys: pytest.Capture
     asked = rule_input()
     plan = draft_plan(asked)
     shown = [ForecastDocument.model_validate(forecast(asked, plan)), PlanDocument.model_validate(plan)]
-    print_forecast(*(one.model_dump(mode="json") for one in shown))
-    printed = capsys.readouterr().out
-    for node in plan.nodes:
-        assert node.name in printed
-    assert "copies to move" in printed
-    assert "30 B" in printed
-    assert "11% of 1000 B" in printed
+    check = dict(zip(("forecast", "plan"), (one.model_dump(mode="json") for one in shown), strict=True))
+    add_plan(Sheet(stdout()), check | {"strategy": "drain"}).print()
+    heading, *nodes, disk = capsys.readouterr().out.splitlines()
+    assert heading == "Plan: 3 nodes, one at a time, strategy drain"
+    assert [line.split()[1] for line in nodes] == [node.name for node in plan.nodes]
+    assert "1 copy (10 B) moves to" in nodes[0]
+    assert "11 % of 1000 B" in disk
 
 
 MIXES = [

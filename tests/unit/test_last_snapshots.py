@@ -2,26 +2,25 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from shardlift.cli.commands.existing import snapshots
 from shardlift.model import BackupSeen
 from shardlift.planning.snapshots import last_snapshots
-from shardlift.server.native.schemas import LastSnapshotsDocument
-from shardlift.system.clock import SystemClock
+from shardlift.summary.costs import way_back
 from tests.support.clusters.observations import index, rule_input
 
-NOW = SystemClock().now()
+NOW = datetime(2026, 1, 5, 12, tzinfo=UTC)
 
 
 @pytest.mark.parametrize(
     ("held", "words"),
     [
-        (None, "unknown, and an upgrade cannot be undone without one"),
-        ({"b"}, "1 of 2 indices are in none (a), and an upgrade cannot be undone without one"),
-        ({"a", "b"}, "all 2 indices are in one; the oldest is that of b, 3 d old"),
+        (None, "Unknown: Only a snapshot can undo an upgrade"),
+        (set(), "No snapshot: Only a snapshot can undo an upgrade"),
+        ({"b"}, "Incomplete: 1 of 2 indices is in no snapshot: a"),
+        ({"a", "b"}, "Each index is in a snapshot: The oldest is from Friday at 12:00 UTC"),
     ],
 )
 def test_it_names_what_is_missing_or_old(held: set[str] | None, words: str) -> None:
@@ -31,5 +30,5 @@ def test_it_names_what_is_missing_or_old(held: set[str] | None, words: str) -> N
     seen = rule_input(
         indices=(index("a"), index("b")), snapshotted=None if held is None else frozenset(held), backups=backups
     ).seen
-    shown = LastSnapshotsDocument.model_validate(last_snapshots(seen)).model_dump(mode="json")
-    assert snapshots({"snapshots": shown}) == words
+    fact = way_back(last_snapshots(seen), NOW)
+    assert f"{fact.answer}: {fact.why}" == words

@@ -11,7 +11,6 @@ import pytest
 import typer
 
 from shardlift.cli.commands import moves
-from shardlift.cli.commands.existing import snapshots
 from shardlift.model import ClusterSettings, EngineKind, Finding, Severity, Strategy, TaskKind, Version
 from shardlift.planning.advice.changes import each_change
 from shardlift.planning.advice.remedies import remedy
@@ -94,10 +93,6 @@ def test_an_upgrade_is_offered_another_strategy_and_not_told_that_the_obstacle_i
     shards = tuple(copy(name, primary=name == NAMES[0]) for name in NAMES)
     (finding,) = plan_and_forecast(rule_input(indices=(index(replicas=2),), shards=shards))[2]
     assert (finding.rule, "or use the strategy in_place" in finding.remedy) == ("copies_fit", True)
-
-
-def test_only_an_upgrade_cannot_be_undone() -> None:
-    assert snapshots({"snapshots": {"missing": None}, "move": "restart"}) == "unknown"
 
 
 @pytest.mark.parametrize("task", ["replace", "migrate"])

@@ -65,7 +65,8 @@ def mistake(line: str, leaves: dict[str, Any]) -> str | None:
                 next(rest, None)
     if len(arguments) > len(places) and not any(one.nargs == -1 for one in places):
         return "too many arguments"
-    lacks = [one.name for one in params if one.required and one not in (*given, *places[: len(arguments)])]
+    needed = [one for one in params if one.required or (name, one.name) == ("upgrade", "to")]  # it says so itself
+    lacks = [one.name for one in needed if one not in (*given, *places[: len(arguments)])]
     return f"{lacks[0]} is missing" if arguments and lacks else None
 
 

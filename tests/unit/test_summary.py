@@ -32,12 +32,6 @@ def test_the_terminal_calls_a_red_cluster_red_and_lists_it_first(books) -> None:
     assert shown.startswith(found["summary"]["sentence"])
 
 
-def test_the_verdict_on_several_hops_is_that_of_the_path(books) -> None:
-    assert books("cluster", "create", "mail", "--image", "opensearch:1.3.20", "--driver", "sim")[0] == 0
-    code, _, err = books("check", "mail", "--to", "opensearch:3.4.0")
-    assert (code, "mail can go to OpenSearch 3.4.0 in 2 steps now." in err) == (3, True)
-
-
 def test_a_failed_task_begins_with_its_cause_and_its_next_step(books) -> None:
     assert books("fault", "add", "books", "no-start", "--node", "1")[0] == 0
     task = books("upgrade", "books", "--to", "opensearch:3.4.0", "--watch", "--json")[1]

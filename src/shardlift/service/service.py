@@ -64,7 +64,7 @@ from shardlift.service.tasks.groups import Groups
 from shardlift.service.tasks.node_work import NodeWork
 from shardlift.service.tasks.reindexing import IndexRebuilder
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
-from shardlift.service.tasks.upgrade_types import require_hands, require_type, targets
+from shardlift.service.tasks.upgrade_types import require_hands, require_type, targets, usual_target
 from shardlift.store.audit import AuditStore
 from shardlift.store.database import Database
 from shardlift.store.encryption import Encryption
@@ -351,7 +351,8 @@ class Service:
         permit_policy(request.policy)
         cluster = await self.adoption.refreshed(cluster, keep=False)
         require_checkable(cluster)
-        image, intent = self.backend.target(cluster, request.image), upgrade_intent(cluster, request)
+        image = self.backend.target(cluster, request.image or usual_target(cluster, self.backend.images()))
+        intent = upgrade_intent(cluster, request)
         if not intent.rehearse:
             with self.activities.recording(cluster.id):
                 return await check_intent(self.backend, self.clock, cluster, image, intent)

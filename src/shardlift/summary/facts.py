@@ -96,7 +96,8 @@ def releases(standing: Standing) -> str:
     return ", and ".join(f"{count(number, 'node runs', 'nodes run')} {one}" for number, one in counts)
 
 
-def last_snapshot(saved: LastSnapshots | None, now: datetime, label: str = "Last snapshot") -> Fact:
+def last_snapshot(saved: LastSnapshots | None, now: datetime) -> Fact:
+    label = "Last snapshot"
     if saved is None or saved.missing is None:
         return Fact(label, "Unknown")
     if not saved.indices:

@@ -1,4 +1,4 @@
-"""The verdict of a check: whether the work can begin, what to fix first, and what it will cost."""
+"""The verdict of a check: whether the work can begin, and what to fix first."""
 
 from __future__ import annotations
 
@@ -8,53 +8,96 @@ from dataclasses import replace
 from datetime import datetime
 
 from shardlift.hosts.kinds import kind_of
-from shardlift.model import Cluster, Finding, Forecast, Image, Plan, Severity
+from shardlift.model import Cluster, Finding, Image, Severity
 from shardlift.model.finding import FindingTag
-from shardlift.model.requests import MigrateRequest, Move, ReplaceRequest, RestartRequest
-from shardlift.planning.estimates.first_estimate import batches_s, guess_s
+from shardlift.model.requests import Move, ReplaceRequest, RestartRequest
+from shardlift.model.values import listed
 from shardlift.service.clusters.existing import ExistingReport, restart_under_way
+from shardlift.summary.costs import costs, support, way_back
 from shardlift.summary.data import Action, ActionKind, Fact, State, Step, Summary
 from shardlift.summary.facts import last_snapshot
-from shardlift.summary.wording import about, between, count, joined, message, named, release, sentence, size, text
+from shardlift.summary.wording import count, joined, message, release, sentence, some, text
 from shardlift.text.printed import command
 from shardlift.text.readable import folded
 from shardlift.work.checking.reports import CheckReport
 
 _REQUEST = re.compile(r"`?((?:PUT|POST|DELETE) [\w%*,./?=&-]+(?: \{.*\})?)`?")
 _NOT_DEAD = "dead_node_is_down"  # a warning that the verdict has
-_WAY_BACK = "Way back: a snapshot"
+_DOWN = "nodes_present"  # and another one
 _NUMBERS = ("no", "one", "two", "three", "four", "five")
-_WISHES = {
-    RestartRequest: "restart these nodes",
-    ReplaceRequest: "replace this node",
-    MigrateRequest: "move these nodes",
-}
+_NOT_BEGUN = "Nothing has started."
 
 Found = Mapping[str, str]
 
 
-def upgrade_verdict(cluster: Cluster, goal: Image, hops: Sequence[CheckReport], facts: Sequence[Fact]) -> Summary:
-    """Return the verdict on an upgrade to `goal`, from the check of each of its hops."""
+def upgrade_verdict(
+    cluster: Cluster,
+    goal: Image,
+    hops: Sequence[CheckReport],
+    now: datetime,
+    needs: Sequence[Fact],
+    *,
+    snapshot: bool = False,
+    named: bool = True,
+    causes: Mapping[str, str] | None = None,
+) -> Summary:
+    """Return the verdict on an upgrade to `goal`, from the check of each of its hops.
+
+    `needs`: its `costs`. `snapshot`: Shardlift takes one first. `named`: the operator has chosen the goal.
+    `causes`: why nodes have failed in the last task.
+    """
     there, left = release(goal.engine, goal.version), sum(node.image_id != goal.id for node in cluster.nodes)
-    if not left:
-        return Summary(State.OK, text("All nodes of {} run {} already", cluster.name, there))
-    wish = f"go to {there} in {len(hops)} steps" if len(hops) > 1 else f"go to {there}"
-    found = verdict(cluster, wish, [one for hop in hops for one in hop.findings], facts, goal.reference)
-    halfway = f"It is halfway there: {left} of {len(cluster.nodes)} nodes to upgrade." * (left < len(cluster.nodes))
-    return replace(found, detail=joined((halfway, found.detail)))
+    if not left or not (named or hops[0].plan or hops[0].findings):
+        said = "All nodes of {} run {} already" if named else "{} is up to date with {}"
+        detail = "" if named else "Shardlift knows no newer release that one upgrade reaches."
+        return Summary(State.OK, text(said, cluster.name, there), detail, facts=support(cluster, now))
+    wish, findings = upgrade_wish(goal, len(hops)), [one for hop in hops for one in hop.findings]
+    facts = (*needs, way_back(hops[0].snapshots, now, snapshot=snapshot), *support(cluster, now))
+    found = verdict(cluster, wish, findings, facts, goal.reference)
+    if not any(hop.blocking for hop in hops):
+        found = _with_repairs(found, cluster, wish, hops[0], causes or {})
+    if left < len(cluster.nodes):
+        more = f"It is halfway there: {left} of {len(cluster.nodes)} nodes to upgrade."
+    else:
+        more = "" if named else f"{goal.version} is the newest release that one upgrade reaches."
+    return replace(found, detail=joined((found.detail, more)))
 
 
-def move_verdict(cluster: Cluster, request: Move, report: CheckReport, facts: Sequence[Fact]) -> Summary:
-    """Return the verdict on a restart, a replacement or a change of zones."""
-    return verdict(cluster, _WISHES[type(request)], report.findings, facts)
+def upgrade_wish(goal: Image, hops: int = 1) -> str:
+    """Return the words that continue "books can ..."."""
+    return f"go to {release(goal.engine, goal.version)}{f' in {hops} steps' if hops > 1 else ''}"
 
 
-def existing_verdict(report: ExistingReport) -> Summary:
-    """Return the verdict on a cluster that Shardlift has only read by its URL."""
-    cluster, facts = report.cluster, costs(report.cluster, report.seen.at, [report.check], None)
-    if facts and report.low_s is not None and report.high_s is not None:  # they know the cluster's recovery limit
-        facts = (replace(facts[0], answer=between(report.low_s, report.high_s)), *facts[1:])
-    found = upgrade_verdict(cluster, report.image, [report.check], facts)
+def move_verdict(cluster: Cluster, request: Move, report: CheckReport, now: datetime, needs: Sequence[Fact]) -> Summary:
+    """Return the verdict on a restart, a replacement or a change of zones. `needs`: its `costs`."""
+    wish = move_wish(cluster, request, len(report.plan.nodes) if report.plan else 0)
+    found = verdict(cluster, wish, report.findings, (*needs, last_snapshot(report.snapshots, now)))
+    return found if isinstance(request, ReplaceRequest) else _with_repairs(found, cluster, wish, report, {})
+
+
+def move_wish(cluster: Cluster, request: Move, nodes: int = 0) -> str:
+    """Return the words that continue "books can ...". `nodes`: how many the plan has, if there is one."""
+    which = count(nodes, "node") if nodes else "these nodes"
+    if isinstance(request, ReplaceRequest):
+        name = next((node.name for node in cluster.nodes if request.node in {node.id, node.name}), request.node)
+        return text("replace {}", some([name]))
+    if isinstance(request, RestartRequest):
+        return f"restart {which}"
+    return text("move {} from {} to {}", which, _zones(request.source), _zones(request.target))
+
+
+def _zones(names: str) -> str:
+    zones = listed(names)
+    word = "zone " if len(zones) == 1 else "zones "
+    return text("{}{}", "" if names.lower().startswith("zone") else word, some(zones))
+
+
+def existing_verdict(report: ExistingReport, *, named: bool = True) -> Summary:
+    """Return the verdict on a cluster that Shardlift has only read by its URL. `named`: as in `upgrade_verdict`."""
+    cluster = report.cluster
+    range_s = None if report.low_s is None or report.high_s is None else (report.low_s, report.high_s)
+    needs = costs(cluster, [report.check], None, range_s)
+    found = upgrade_verdict(cluster, report.image, [report.check], report.seen.at, needs, named=named)
     if all(node.image_id == report.image.id for node in cluster.nodes):
         return found
     if (restart := restart_under_way(report.seen)) is not None:
@@ -65,7 +108,7 @@ def existing_verdict(report: ExistingReport) -> Summary:
         )
     if report.check.blocking and report.refused:
         said = text("Shardlift cannot judge {}: the login lacks a privilege", cluster.name)
-        remedy = "Give the login the role that `shardlift cluster role` prints, then check again."
+        remedy = "Check again once the login has the role that this prints: `shardlift cluster role`"
         return Summary(State.NEEDS_OPERATOR, said, message(remedy), steps=found.steps)
     return found
 
@@ -78,17 +121,34 @@ def verdict(
     name, steps = cluster.name, tuple(_step(cluster, one, image) for one in blocks or to_mind)
     if blocks:
         said = text("{} cannot {} yet. Fix {} first", name, wish, _things(len(blocks)))
-        return Summary(State.NEEDS_OPERATOR, said, "Nothing has started.", steps=steps)
+        return Summary(State.NEEDS_OPERATOR, said, _NOT_BEGUN, (), tuple(facts), steps)
     if to_mind:
         said = text("{} can {}, if you mind {} on its hosts", name, wish, _things(len(to_mind)))
-        detail = "Otherwise a node does not start. Nothing has started."
+        detail = f"Otherwise a node does not start. {_NOT_BEGUN}"
         return Summary(State.NEEDS_OPERATOR, said, detail, (), tuple(facts), steps)
     if alive := next((one for one in warnings if one["rule"] == _NOT_DEAD), None):
         said = text("{} can {}, but it is not dead", name, wish)
         step = _step(cluster, {**alive, "remedy": "to evacuate it first, do not call it dead"}, image)
-        return Summary(State.NEEDS_OPERATOR, said, "Nothing has started.", (), tuple(facts), (step,))
-    detail = "Shardlift has found nothing to fix. Nothing has started."
+        return Summary(State.NEEDS_OPERATOR, said, _NOT_BEGUN, (), tuple(facts), (step,))
+    detail = f"Shardlift has found nothing to fix. {_NOT_BEGUN}"
     return Summary(State.OK, text("{} can {} now", name, wish), detail, facts=tuple(facts))
+
+
+def _with_repairs(
+    found: Summary, cluster: Cluster, wish: str, report: CheckReport, causes: Mapping[str, str]
+) -> Summary:
+    """Return the verdict on a plan that begins with nodes that are down. What has stopped them may still be there."""
+    nodes = report.plan.nodes if report.plan else ()
+    down = [node.name for node in nodes if node.repair]
+    if not down:
+        return found
+    cause, others = next((causes[name] for name in down if name in causes), ""), len(nodes) - len(down)
+    verb, them = ("is", "it") if len(down) == 1 else ("are", "them")
+    said = text("{} can {}, but {} {} down{}", cluster.name, wish, some(down), verb, cause and f": {cause.rstrip('.')}")
+    follow = f", and {count(others, 'other node follows', 'other nodes follow')}" if others else ""
+    detail = f"Remove {'that' if cause else 'the'} cause first. Shardlift then repairs {them}{follow}. {_NOT_BEGUN}"
+    steps = (_step(cluster, one, "") for one in sorted_out(cluster, report.findings)[2] if one["rule"] == _DOWN)
+    return replace(found, state=State.NEEDS_OPERATOR, sentence=said, detail=detail, steps=(*steps, *found.steps))
 
 
 def sorted_out(cluster: Cluster, findings: Iterable[Finding]) -> tuple[list[Found], list[Found], list[Found]]:
@@ -106,7 +166,8 @@ def sorted_out(cluster: Cluster, findings: Iterable[Finding]) -> tuple[list[Foun
 
 def to_know(cluster: Cluster, findings: Iterable[Finding]) -> list[tuple[str, Found]]:
     """Return what is good to know, each with its first sentence."""
-    return [(_title(cluster, one), one) for one in sorted_out(cluster, findings)[2] if one["rule"] != _NOT_DEAD]
+    warnings = sorted_out(cluster, findings)[2]
+    return [(_title(cluster, one), one) for one in warnings if one["rule"] not in {_NOT_DEAD, _DOWN}]
 
 
 def _things(number: int) -> str:
@@ -138,54 +199,3 @@ def _action(cluster: Cluster, found: Found, image: str) -> Action | None:
         how = command("shardlift reindex {} --for {}", cluster.name, image)
         return Action(ActionKind.REBUILD_INDICES, "Rebuild old indices", how, cluster_id=cluster.id, image=image)
     return None
-
-
-def costs(
-    cluster: Cluster, now: datetime, reports: Sequence[CheckReport], node_s: float | None, *, snapshot: bool = False
-) -> tuple[Fact, ...]:
-    """Return what the plans of these hops need.
-
-    `node_s`: the time of a node in the cluster's last task. `snapshot`: Shardlift takes one first.
-    """
-    plans = [report.plan for report in reports if report.plan is not None]
-    if not plans:
-        return ()
-    moved = sum(report.forecast.size_bytes for report in reports if report.forecast is not None)
-    nodes, most = len(cluster.nodes), max(len(batch) for plan in plans for batch in plan.batches)
-    canary = any(node.canary for node in plans[0].nodes)
-    people = ", and the time for your approval" if canary else ""
-    if node_s is not None:
-        time = Fact("Time", about(sum(sum(batches_s(plan, node_s)) for plan in plans)), f"By its last upgrade{people}")
-    elif cluster.driver and not kind_of(cluster.driver).real:
-        time = Fact("Time", "Not known yet", "The first simulated node shows it")
-    else:
-        low_s, high_s = guess_s(sum(len(plan.batches) for plan in plans), moved)
-        time = Fact("Time", between(low_s, high_s), f"A guess{people}")
-    return (
-        time,
-        Fact(
-            "Nodes that answer", f"At least {nodes - most} of {nodes}", "Clients must try another node if one is away"
-        ),
-        _data(plans[0], reports[0].forecast, moved),
-        Fact(_WAY_BACK, "Taken first", "No node stops until it is complete")
-        if snapshot
-        else last_snapshot(reports[0].snapshots, now, _WAY_BACK),
-    )
-
-
-def _data(plan: Plan, forecast: Forecast | None, moved: int) -> Fact:
-    """Return how many bytes travel, and from where."""
-    giving = [node for node in plan.nodes if node.leaving is not None and node.leaving.copies]
-    empty = [node.name for node in plan.nodes if node.fresh_data or node.host]
-    if giving:
-        only_canary = len(giving) == 1 and any(node.canary for node in plan.nodes)
-        source = "Only from the first node" if only_canary else f"From {count(len(giving), 'node')}"
-    elif empty:
-        filled = [one for one in (forecast.nodes if forecast else ()) if one.name in empty]
-        moved, copies = moved + sum(one.rebuilt_bytes for one in filled), sum(one.rebuilt for one in filled)
-        who = text("{} returns", named(empty[0])) if len(empty) == 1 else f"{len(empty)} nodes return"
-        rebuilt = f"; {count(copies, 'copy is', 'copies are')} rebuilt from others" if copies else ""
-        source = text("{} empty{}", who, rebuilt)
-    else:
-        source = "Each node keeps its data"
-    return Fact("Data to move", size(moved), source)

@@ -5,14 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from shardlift.access.audit import ACCEPTED
-from shardlift.model import Cluster, ReindexPlan, Task
+from shardlift.model import Cluster, ReindexPlan, StepStatus, Task
 from shardlift.model.requests import Move
 from shardlift.service.service import Service
 from shardlift.store.audit import AuditRow
+from shardlift.summary.costs import costs
 from shardlift.summary.data import AuditRecord, Fact, Summary
-from shardlift.summary.of_check import costs, move_verdict, upgrade_verdict
+from shardlift.summary.of_check import move_verdict, upgrade_verdict
 from shardlift.summary.of_cluster import idle_summary, path_summary, too_old, trouble_summary
-from shardlift.summary.of_task import task_summary
+from shardlift.summary.of_task import cause_of, task_summary
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
 from shardlift.summary.standings import image_of, usual_restart_s
@@ -61,17 +62,21 @@ async def of_task_alone(service: Service, cluster: Cluster, task: Task) -> Summa
 
 
 async def of_upgrade_check(
-    service: Service, cluster: Cluster, hops: Sequence[CheckReport], *, snapshot: bool = False
+    service: Service, cluster: Cluster, hops: Sequence[CheckReport], *, snapshot: bool = False, named: bool = True
 ) -> Summary:
-    """Return the verdict on an upgrade, from the check of each hop. `snapshot`: Shardlift takes one first."""
-    facts = costs(cluster, service.clock.now(), hops, await usual_restart_s(service, cluster), snapshot=snapshot)
-    return upgrade_verdict(cluster, service.backend.target(cluster, hops[-1].image_id), hops, facts)
+    """Return the verdict on an upgrade, from the check of each hop. `upgrade_verdict` explains the options."""
+    goal, causes = service.backend.target(cluster, hops[-1].image_id), {}
+    if hops[0].plan is not None and any(node.repair for node in hops[0].plan.nodes):
+        last = (await service.newest_tasks([cluster.id])).get(cluster.id)
+        causes = {row.node: cause_of(row) for row in (last.steps if last else ()) if row.status is StepStatus.FAILED}
+    needs, now = costs(cluster, hops, await usual_restart_s(service, cluster)), service.clock.now()
+    return upgrade_verdict(cluster, goal, hops, now, needs, snapshot=snapshot, named=named, causes=causes)
 
 
 async def of_move_check(service: Service, cluster: Cluster, request: Move, report: CheckReport) -> Summary:
     """Return the verdict on a restart, a replacement or a change of zones."""
-    facts = costs(cluster, service.clock.now(), [report], await usual_restart_s(service, cluster))
-    return move_verdict(cluster, request, report, facts)
+    needs = costs(cluster, [report], await usual_restart_s(service, cluster))
+    return move_verdict(cluster, request, report, service.clock.now(), needs)
 
 
 async def records_of(service: Service, task: Task) -> list[AuditRecord]:

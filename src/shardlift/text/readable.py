@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 
 _KIB = 1024
+_ENGINES = {"opensearch": "OpenSearch", "elasticsearch": "Elasticsearch"}
 _NAMES_SHOWN, _EACH_MAX = 5, 3
 _SHORT_S, _MINUTE_S, _HOUR_S, _DAY_S = 10, 60, 3600, 86_400
 
@@ -36,9 +37,15 @@ def duration(seconds: float) -> str:
     return f"{whole} s"
 
 
-def counted(count: int, thing: str) -> str:
-    """Return `1 file` or `2 files`."""
-    return f"{count} {thing}{'' if count == 1 else 's'}"
+def counted(count: int, thing: str, things: str = "") -> str:
+    """Return `1 file` or `2 files`. `things`: the plural, unless it only adds an s."""
+    return f"{count} {thing if count == 1 else things or f'{thing}s'}"
+
+
+def release_name(reference: str) -> str:
+    """Return `OpenSearch 3.4.0` for `opensearch:3.4.0`."""
+    engine, _, version = reference.partition(":")
+    return f"{_ENGINES[engine]} {version}" if engine in _ENGINES else reference
 
 
 def some(names: Sequence[str]) -> str:

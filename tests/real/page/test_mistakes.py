@@ -52,7 +52,7 @@ def test_a_second_cluster_of_the_same_name_and_a_snapshot_without_a_repository(
 def test_a_node_that_is_not_dead_and_a_planned_way_back(site: Site, context: BrowserContext) -> None:
     site.create("books", speed=200)
     page = site.sign_in(context, "/clusters/books/upgrade?snapshot=yes")
-    expect(fact(page, "Way back").first).to_contain_text("Taken first")
+    expect(fact(page, "Way back").first).to_contain_text("A new snapshot")
     page.goto(f"{site.url}/clusters/books/nodes/replace")
     page.locator("[name=node]").select_option(node("books", 1))
     page.get_by_label("The node is dead").check()

@@ -1,4 +1,4 @@
-"""`shardlift check URL`: the verdict on a cluster that Shardlift did not create. And the HTML report of any check."""
+"""The HTML report of a check, by URL or of a cluster that Shardlift knows."""
 
 from __future__ import annotations
 
@@ -7,14 +7,11 @@ from pathlib import Path
 
 import shardlift
 from shardlift.cli.connection.client import Client, Document
-from shardlift.cli.display.forecast import print_forecast
-from shardlift.cli.display.output import print_findings, say, stdout
-from shardlift.cli.display.summary import print_summary, verdict_of
+from shardlift.cli.display.check import facts_of, verdict_of
+from shardlift.cli.display.output import say
 from shardlift.errors import UsageError
 from shardlift.text.printed import printable
-from shardlift.text.readable import duration, size
-
-_NAMES_MAX = 5
+from shardlift.text.readable import counted, release_name, size
 
 
 def of_known(client: Client, ref: str, found: Document, path: Document | None) -> Document:
@@ -26,44 +23,27 @@ def of_known(client: Client, ref: str, found: Document, path: Document | None) -
         "target": client.get("images", found["image_id"])["reference"],
         "nodes": len(cluster["nodes"]),
         "summary": (path or found).get("summary"),
+        # The findings and the plan of the single upgrade are not those of the path.
+        **({} if path is None else _of_path(path)),
         "refused": [],
         "path": path,
     }
 
 
-def snapshots(report: Document) -> str:
-    """Return how old the newest snapshots are, since an upgrade cannot be undone without them.
-
-    The report of a restart, a replacement or a change of zones has the field `move`.
-    """
-    found = report["snapshots"]
-    risk = "" if "move" in report else ", and an upgrade cannot be undone without one"
-    if found["missing"] is None:
-        return f"unknown{risk}"
-    if found["missing"]:
-        names = ", ".join(found["missing"][:_NAMES_MAX]) + (", ..." if len(found["missing"]) > _NAMES_MAX else "")
-        return f"{len(found['missing'])} of {found['indices']} indices are in none ({names}){risk}"
-    if found["oldest_at"] is None:
-        return f"all {found['indices']} indices are in one"
-    age_s = (datetime.now(UTC) - datetime.fromisoformat(found["oldest_at"])).total_seconds()
-    return f"all {found['indices']} indices are in one; the oldest is that of {found['oldest']}, {duration(age_s)} old"
+def _of_path(path: Document) -> Document:
+    findings = [one for hop in path["hops"] for one in hop["findings"]]
+    return {"ok": path["ok"], "findings": findings, "forecast": path["hops"][0].get("forecast")}
 
 
 def facts(report: Document) -> dict[str, str]:
-    """Return size of the cluster and expected effort, for people."""
-    found = {"cluster": f"{report['nodes']} nodes"}
+    """Return the size of the cluster, and the facts of the verdict."""
+    found = {"Cluster": counted(report["nodes"], "node")}
     if "indices" in report:
-        found["cluster"] += f", {report['indices']} indices, {report['shards']} shard copies"
-    found["runs"] = " and ".join(report["running"])
-    if report.get("duration_low_s") is not None:
-        found["duration"] = f"{duration(report['duration_low_s'])} to {duration(report['duration_high_s'])}"
-    if report["forecast"] is not None:
-        found["to copy"] = size(report["forecast"]["size_bytes"])
-    if report.get("snapshots"):
-        found["snapshots"] = snapshots(report)
-    if report.get("read_first"):
-        found["read first"] = report["read_first"]
-    return found
+        indices, copies = counted(report["indices"], "index", "indices"), report["shards"]
+        found["Cluster"] += f", {indices}, {counted(copies, 'shard copy', 'shard copies')}"
+    found["Runs"] = " and ".join(map(release_name, report["running"]))
+    found |= facts_of(report.get("summary") or {})
+    return found | ({"Breaking changes": report["read_first"]} if report.get("read_first") else {})
 
 
 def by_heading(report: Document) -> dict[str, list[Document]]:
@@ -74,24 +54,6 @@ def by_heading(report: Document) -> dict[str, list[Document]]:
         warning = "Mind on the hosts" if one["rule"] in to_mind else "Good to know"
         found["Fix first" if one["severity"] == "block" else warning].append(one)
     return {title: findings for title, findings in found.items() if findings}
-
-
-def print_verdict(report: Document) -> None:
-    """Print the verdict, then what to fix, what to know, the plan, its cost, and the verdict again."""
-    console = stdout()
-    print_summary(report.get("summary"), steps=False)  # the findings have more
-    for refusal in report["refused"]:
-        console.print(f"not read: {printable(refusal)}", markup=False)
-    for title, found in by_heading(report).items():
-        console.print(f"{title}:", markup=False)
-        print_findings(found)
-        console.print()
-    if report["forecast"] is not None:
-        console.print("Plan:", markup=False)
-        print_forecast(report["forecast"], report["plan"])
-    for name, value in facts(report).items():
-        console.print(printable(f"{name}: {value}"), markup=False)
-    say(f"{verdict_of(report)} Shardlift has only read from the cluster, and stored nothing")
 
 
 def write_report(report: Document, file: Path) -> None:

@@ -9,9 +9,9 @@ from typing import Annotated
 import typer
 
 from shardlift.cli.commands.tasks import Watch, begin_or_watch
-from shardlift.cli.commands.upgrades import print_report, say_verdict
 from shardlift.cli.connection.session import client_of, session_of
 from shardlift.cli.display.activities import post_watched
+from shardlift.cli.display.check import check_sheet
 from shardlift.cli.display.output import AsJson, print_json, say
 from shardlift.cli.options.common import ByHand, ClusterRef, Gate, HostCommand, Verbose, Window, policy_body, types_of
 from shardlift.errors import RefusedError, UsageError
@@ -136,8 +136,7 @@ def _begin(
         if as_json:
             print_json(report)
         else:
-            print_report(client, {**report, "move": move})
-            say_verdict(report)
+            check_sheet(report, client.get("clusters", ref, states=False)["name"]).print()
         raise typer.Exit(RefusedError.exit_code if report["plan"] is None else 0)
     say(f"checking {ref} ...")
     task = post_watched(client, ref, move, body=body)

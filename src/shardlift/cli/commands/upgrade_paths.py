@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import shlex
 from typing import Annotated
 
 import typer
@@ -11,15 +11,16 @@ from shardlift.cli.commands.groups import watch_in_turn
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import Session, client_of, next_step, session_of
 from shardlift.cli.display.activities import post_watched
+from shardlift.cli.display.check import check_sheet
 from shardlift.cli.display.operations import pull_for
-from shardlift.cli.display.output import AsJson, print_fields, print_findings, print_json, print_table, say
+from shardlift.cli.display.output import AsJson, print_json, say
 from shardlift.cli.display.questions import at_terminal
+from shardlift.cli.display.upgrade_path import print_upgrade_path
 from shardlift.cli.display.watch import watch_upgrade_path
 from shardlift.cli.options.common import ClusterRef, Verbose
 from shardlift.errors import RefusedError
 from shardlift.model import Finding, TaskStatus
 from shardlift.text.printed import command
-from shardlift.text.readable import folded, moment, size, some
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -35,7 +36,8 @@ Reindex = Annotated[
 @app.command("show")
 def show(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
     """Show the newest upgrade path of a cluster: its hops, their tasks, and what it waits for."""
-    print_upgrade_path(client_of(context).get("clusters", cluster, "route"), as_json=as_json)
+    client = client_of(context)
+    print_upgrade_path(client, client.get("clusters", cluster, "route"), as_json=as_json)
 
 
 @app.command("watch")
@@ -50,14 +52,15 @@ def watch(context: typer.Context, cluster: ClusterRef, _: Verbose = False, as_js
 @app.command("resume")
 def resume(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
     """Let a waiting upgrade path check now whether it can continue. It does so every half minute anyway."""
-    print_upgrade_path(client_of(context).post("clusters", cluster, "route", "resume"), as_json=as_json)
+    client = client_of(context)
+    print_upgrade_path(client, client.post("clusters", cluster, "route", "resume"), as_json=as_json)
 
 
 @app.command("abort")
 def abort(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
     """Abort an upgrade path: abort its running task, and start no further hop."""
     path = client_of(context).post("clusters", cluster, "route", "abort")
-    print_upgrade_path(path, as_json=as_json)
+    print_upgrade_path(client_of(context), path, as_json=as_json)
     if any(hop["status"] == TaskStatus.RUNNING for hop in path["hops"]):
         say(next_step(session_of(context), command("shardlift route watch {}", cluster)))
 
@@ -81,14 +84,15 @@ def upgrade_by_path(
 ) -> int:
     """Show the upgrade path, and run it once the person agrees. Return the exit code."""
     if not as_json:
-        print_upgrade_path_report(report, reindex=body["reindex"])
+        name = session.client().get("clusters", ref, states=False)["name"]
+        check_sheet(report, name, reindex=body["reindex"]).print()
     hops = report["hops"]
     if not report["ok"]:
         findings = [finding for hop in hops for finding in hop["findings"] if finding["severity"] == "block"]
         raise RefusedError(
-            f"the upgrade path of {len(hops)} hops cannot start now",
+            f"the upgrade path of {len(hops)} steps cannot start now",
             tuple(Finding(**one) for one in findings) if as_json else (),  # a person has just read the findings
-            remedy="fix the findings above that are marked `block`, then run the command again",
+            remedy="fix what blocks it, then run the command again",
         )
     if not yes and not _approved(report, as_json=as_json):
         return _how(ref, body, report, as_json=as_json)
@@ -97,7 +101,7 @@ def upgrade_by_path(
     begun = post_watched(client, ref, "route", body=body)
     if watch:
         return watch_upgrade_path(session, ref, as_json=as_json, is_new=True)
-    print_upgrade_path(begun, as_json=as_json)
+    print_upgrade_path(client, begun, as_json=as_json)
     say(next_step(session, command("shardlift route watch {}", ref)))
     return 0
 
@@ -106,14 +110,13 @@ def _approved(report: Document, *, as_json: bool) -> bool:
     """Return the answer of the person at the terminal, False if there is none."""
     if as_json or not at_terminal():
         return False
-    return typer.confirm(f"Run these {len(report['hops'])} hops one after the other?", default=False, err=True)
+    return typer.confirm(f"Run these {len(report['hops'])} steps one after the other?", default=False, err=True)
 
 
 def _how(ref: str, body: Document, report: Document, *, as_json: bool) -> int:
-    options = " --via {}" * len(body["via"]) + (" --reindex" if body["reindex"] else "") + " --yes"
-    begin = command("shardlift upgrade {} --to {}" + options, ref, body["image"], *body["via"])
-    remedy = f"`{begin}` runs these hops"
-    message = f"this needs an upgrade path of {len(report['hops'])} hops; nothing was started"
+    begin = upgrade_command(ref, body, "--yes")
+    remedy = f"to run them without a question, use `{begin}`"
+    message = f"this needs an upgrade path of {len(report['hops'])} steps; nothing was started"
     if as_json:
         print_json({"error": RefusedError.code, "message": message, "remedy": remedy, "route": report})
     else:
@@ -122,71 +125,30 @@ def _how(ref: str, body: Document, report: Document, *, as_json: bool) -> int:
     return RefusedError.exit_code
 
 
-def print_upgrade_path_report(report: Document, *, reindex: bool = False) -> None:
-    """Print the hops, then the findings of each."""
-    hops = list(enumerate(report["hops"], 1))
-    rows = [
-        (
-            number,
-            hop["from"],
-            hop["to"],
-            hop["strategy"],
-            hop["nodes"],
-            None if hop["bytes_to_copy"] is None else size(hop["bytes_to_copy"]),
-            size(hop["download_bytes"]) if hop["download_bytes"] else None,
-            _in_the_way(hop),
-        )
-        for number, hop in hops
+def upgrade_command(ref: str, body: Document, last: str) -> str:
+    """Return the command for the upgrade that a request's body describes. `last`: a further flag."""
+    policy = body["policy"]
+    valued = [
+        *(("--via", one) for one in body["via"]),
+        ("--strategy", body["strategy"]),
+        ("--batch-size", body["batch_size"] > 1 and body["batch_size"]),
+        *(("--gate", f"{name}={value}") for name, value in (policy.get("gates") or {}).items()),
+        *(("--window", one) for one in policy.get("windows", ())),
+        ("--host-command", shlex.join(policy.get("host_command", ()))),
     ]
-    columns = ["HOP", "FROM", "TO", "STRATEGY", "NODES", "TO COPY", "DOWNLOAD", "IN THE WAY"]
-    print_table(columns, rows, empty="")
-    print_findings(one for _, hop in hops for one in hop["findings"])
-    for number, hop in hops:
-        if hop["rebuild_first"]:
-            say(rebuild_text(number, hop["from"], hop["to"], hop["rebuild_first"], reindex=reindex))
-
-
-def _in_the_way(hop: Document) -> str:
-    blocking = sum(finding["severity"] == "block" for finding in folded(hop["findings"]))
-    words = [f"{blocking} findings"] if blocking else []
-    if hop["rebuild_first"]:
-        words.append(f"{len(hop['rebuild_first'])} indices to reindex first")
-    return ", ".join(words) or "nothing"
-
-
-def rebuild_text(number: int, source: str, target: str, rebuild: Sequence[str], *, reindex: bool) -> str:
-    """Return what happens before that hop, or what a person must do."""
-    why = f"before hop {number}, on {source}: {target} cannot open {some(rebuild)}."
-    if reindex:
-        return (
-            f"{why} Shardlift copies each into a new index, then deletes the old one. Until then, clients cannot write"
-            " to it"
-        )
-    return (
-        f"{why} With --reindex, Shardlift rebuilds them. Otherwise the upgrade path waits until you have run"
-        f" `{command('shardlift reindex CLUSTER --for {}', target)}`"
-    )
-
-
-def print_upgrade_path(document: Document, *, as_json: bool) -> None:
-    """Print the document of an upgrade path."""
-    if as_json:
-        print_json(document)
-        return
-    hops = document["hops"]
-    print_fields(
-        {
-            "upgrade path": document["route_id"],
-            "status": document["status"],
-            "hop": f"{document['hop']} of {document['hops_total']}",
-            "waits for": document["waiting_for"],
-            "strategy": document["strategy"] or "the cluster's own",
-            "created": moment(document["created_at"]),
-            "ended": moment(document["ended_at"]),
-        }
-    )
-    rows = [(number, hop["to"] or hop["image_id"], hop["status"], hop["task_id"]) for number, hop in enumerate(hops, 1)]
-    print_table(["HOP", "TO", "STATUS", "TASK"], rows, empty="")
+    flags = {
+        "--canary": policy["canary"],
+        "--no-canary": policy["canary"] is False,
+        "--no-rehearse": body["rehearse"] is False,
+        "--by-hand": policy.get("by_hand"),
+        "--backup-check": body["backup_check"],
+        "--load-check": body["load_check"],
+        "--snapshot": body.get("snapshot"),
+        "--reindex": body.get("reindex"),
+    }
+    given = [(option, value) for option, value in valued if value]
+    words = (*(f"{option} {{}}" for option, _ in given), *(flag for flag, on in flags.items() if on), last)
+    return command("shardlift upgrade {} --to {} " + " ".join(words), ref, body["image"], *(one for _, one in given))
 
 
 def upgrade_path_words(document: Document) -> str:

@@ -2,29 +2,29 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from shardlift.cli.commands.existing import of_known, print_verdict, snapshots, write_report
+from shardlift.cli.commands.existing import of_known, write_report
 from shardlift.cli.commands.groups import Others, SnapshotFirst, upgrade_group
 from shardlift.cli.commands.tasks import Watch, begin_or_watch
 from shardlift.cli.commands.upgrade_paths import (
     Reindex,
     Via,
     Yes,
-    print_upgrade_path_report,
     upgrade_by_path,
+    upgrade_command,
     upgrade_path_or_none,
 )
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import client_of, session_of
 from shardlift.cli.display.activities import post_watched
-from shardlift.cli.display.forecast import print_forecast
+from shardlift.cli.display.check import check_sheet
 from shardlift.cli.display.operations import pull_for
-from shardlift.cli.display.output import AsJson, print_fields, print_findings, print_json, say
-from shardlift.cli.display.summary import verdict_of
+from shardlift.cli.display.output import AsJson, print_json, say
 from shardlift.cli.options.common import ByHand, ClusterRef, Gate, HostCommand, Verbose, Window, policy_body
 from shardlift.cli.options.completion import cluster_names
 from shardlift.cli.options.login import (
@@ -38,16 +38,17 @@ from shardlift.cli.options.login import (
     User,
     access_of,
 )
-from shardlift.errors import RefusedError, UsageError
-from shardlift.model import Strategy
-from shardlift.text.printed import named, printable
-from shardlift.text.readable import image_name
+from shardlift.errors import RefusedError, ShardliftError, UsageError
+from shardlift.hosts.kinds import kind_of
+from shardlift.model import Strategy, Version
+from shardlift.text.printed import command, named, printable
+from shardlift.text.readable import release_name
 
 ClusterOrUrl = Annotated[
     str, typer.Argument(help="Name or id of the cluster, or the URL of any existing one.", autocompletion=cluster_names)
 ]
 Report = Annotated[Path | None, typer.Option(help="Write the result to this HTML file, too.")]
-To = Annotated[str, typer.Option("--to", help="Target image: `opensearch:3.4.0`, a name or an id.")]
+To = Annotated[str | None, typer.Option("--to", help="Target image: `opensearch:3.4.0`, a name or an id.")]
 How = Annotated[Strategy | None, typer.Option(help="Upgrade strategy, by default that of the cluster.")]
 BatchSize = Annotated[int, typer.Option(min=1, help="Largest number of nodes to upgrade at the same time.")]
 BackupCheck = Annotated[
@@ -77,7 +78,7 @@ def check(
     context: typer.Context,
     cluster: ClusterOrUrl,
     *,
-    to: To,
+    to: To = None,
     strategy: How = None,
     batch_size: BatchSize = 1,
     backup_check: BackupCheck = False,
@@ -101,10 +102,12 @@ def check(
 
     With a URL, such as https://node:9200, this checks a cluster that Shardlift does not know, and stores nothing.
 
-    If one upgrade is not enough, this also shows the upgrade path that `upgrade` offers.
+    Without --to, it takes the newest release that one upgrade reaches. If one upgrade is not enough for --to, it shows
+    the upgrade path that `upgrade` offers.
     """
     client = client_of(context)
-    body: Document = {"image": to, "strategy": strategy, "batch_size": batch_size, "backup_check": backup_check}
+    body: Document = {"strategy": strategy, "batch_size": batch_size, "backup_check": backup_check}
+    body |= {} if to is None else {"image": to}
     if ":" in cluster:  # no name has one, and people forget https://
         if rehearse:
             raise UsageError(
@@ -129,19 +132,31 @@ def check(
     body |= {"via": via or [], "load_check": load_check, "rehearse": rehearse, "policy": {"canary": canary}}
     body |= {"snapshot": snapshot}
     found = post_watched(client, cluster, "checks", body=body)
-    path = upgrade_path_or_none(client, cluster, body)
+    path = upgrade_path_or_none(client, cluster, body | {"image": to or found["image_id"]}) if to or via else None
     if as_json:
         print_json(found | {"route": path})
     else:
-        print_report(client, found)
-        if path is not None:
-            print_upgrade_path_report(path)
-            say("this needs an upgrade path, which `shardlift upgrade` offers")
-        say_verdict(path or found)
+        _print_check(client, cluster, body, found, path)
     if report is not None:
         write_report(of_known(client, cluster, found, path), report)
-    if found["plan"] is None:
+    if not found["ok"]:
         raise typer.Exit(RefusedError.exit_code)
+
+
+def _print_check(client: Client, ref: str, body: Document, found: Document, path: Document | None) -> None:
+    """Print the check, or that of the upgrade path instead, and the command that begins the same upgrade."""
+    cluster, shown = client.get("clusters", ref, states=False), path or found
+    sheet = check_sheet(shown, cluster["name"])
+    state = (shown.get("summary") or {}).get("state")
+    if not found["ok"] and (shown["ok"] or state == "ok"):
+        why = "a single upgrade does not lead there" if path else "there is nothing to upgrade"
+        sheet.text(f"The exit code is 3, because {why}.")
+    if shown["ok"] and (path or found["plan"]):
+        target = body.get("image") or client.get("images", found["image_id"])["reference"]
+        policy = body["policy"] | {"by_hand": kind_of(cluster["driver"]).by_hand}
+        start = upgrade_command(ref, body | {"image": target, "policy": policy}, "--watch")
+        sheet.blank().text("Start it:" if state == "ok" else "Then start it:").command(start)
+    sheet.print()
 
 
 def _check_url(client: Client, body: Document, file: Path | None, *, as_json: bool) -> int:
@@ -149,10 +164,28 @@ def _check_url(client: Client, body: Document, file: Path | None, *, as_json: bo
     if as_json:
         print_json(found)
     else:
-        print_verdict(found)
+        check_sheet(found, found["cluster"]).print()
     if file is not None:
         write_report(found, file)
-    return RefusedError.exit_code if found["plan"] is None else 0
+    return 0 if found["ok"] else RefusedError.exit_code
+
+
+def _no_target(client: Client, ref: str) -> UsageError:
+    """Return the error for an upgrade without --to. It lists the releases that one upgrade reaches."""
+    remedy = "add --to with a release of `shardlift image list`"
+    with suppress(ShardliftError):  # the wrong usage comes first
+        kinds = (client.get("clusters", ref, "targets", upgrade_type=one) for one in ("cross", "same", "cross-engine"))
+        found = [sorted(page["images"], key=lambda one: Version.parse(one["version"]), reverse=True) for page in kinds]
+        images = [image for page in found for image in page]
+        if not images:
+            return UsageError(f"--to is missing, and Shardlift knows no newer release for {ref}", remedy=remedy)
+        versions: dict[str, dict[str, None]] = {}
+        for image in images:
+            versions.setdefault(release_name(image["reference"]).partition(" ")[0], {})[image["version"]] = None
+        possible = "; or ".join(f"{engine} {', '.join(numbers)}" for engine, numbers in versions.items())
+        remedy = f"choose one, as in `{command('shardlift upgrade {} --to {}', ref, images[0]['reference'])}`"
+        return UsageError(f"--to is missing. One upgrade takes {ref} to {possible}", remedy=remedy)
+    return UsageError("--to is missing", remedy=remedy)
 
 
 def upgrade(
@@ -160,7 +193,7 @@ def upgrade(
     cluster: ClusterRef,
     others: Others = None,
     *,
-    to: To,
+    to: To = None,
     strategy: How = None,
     batch_size: BatchSize = 1,
     backup_check: BackupCheck = False,
@@ -185,6 +218,8 @@ def upgrade(
     If one upgrade is not enough, or with --via, this shows an upgrade path of several hops and asks before it starts.
     """
     session, client = session_of(context), client_of(context)
+    if to is None:
+        raise _no_target(client, cluster)
     policy = policy_body(canary=canary, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
     body: Document = {"image": to, "strategy": strategy, "batch_size": batch_size, "backup_check": backup_check}
     body |= {"via": via or [], "load_check": load_check, "rehearse": rehearse, "policy": policy, "reindex": reindex}
@@ -219,27 +254,3 @@ def print_runbook(found: Document, *, as_json: bool) -> None:
         typer.echo(printable(f"- {where}: {action['command']}"))
         if action["until"]:
             typer.echo(printable(f"  until {action['until']}"))
-
-
-def print_report(client: Client, report: Document) -> None:
-    """Findings, dry run and plan, for a person."""
-    fields = {"image": image_name(client.get("images", report["image_id"])), "strategy": report["strategy"]}
-    print_fields(fields | {"findings": len(report["findings"])})
-    print_findings(report["findings"])
-    for change in report["file_changes"]:
-        nodes, host = ", ".join(change["nodes"]), change.get("new_host")
-        what = f"write this file on {host}, the new host of {nodes}" if host else f"change this file on {nodes}"
-        typer.echo(f"\nShardlift will {printable(what)}:")
-        for line in change["diff"].splitlines():
-            typer.echo(f"  {printable(line)}")
-    if report["forecast"] is not None:
-        print_forecast(report["forecast"], report["plan"])
-    about = {"snapshots": snapshots(report)} if report["snapshots"] else {}
-    about |= {"read first": report["read_first"]} if report["read_first"] else {}
-    if about:
-        print_fields(about)
-
-
-def say_verdict(report: Document) -> None:
-    """End a check with its verdict."""
-    say(f"{verdict_of(report)} {(report.get('summary') or {}).get('detail', '')}".strip())

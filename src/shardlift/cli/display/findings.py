@@ -17,7 +17,7 @@ from shardlift.text.readable import folded
 _INDENT = 4
 _RULE_COLUMN_MAX = 100  # further right, the eye loses the line
 _MARK = 2  # columns
-_TO_COPY = re.compile(r"`(?P<command>[^` ]++ [^`]++)`|\b(?:PUT|POST|DELETE) [\w%.,*/?=&:~-]++")
+_CODE_OR_REQUEST = re.compile(r"`(?P<code>[^`]++)`|\b(?:PUT|POST|DELETE) [\w%.,*/?=&:~-]++")
 _ENGINES = ("opensearch", "elasticsearch")
 
 
@@ -50,15 +50,20 @@ def add_remedy(sheet: Sheet, remedy: str, *, indent: int) -> Sheet:
 
 
 def _parts(remedy: str) -> Iterator[tuple[str, bool]]:
-    at = 0
-    while found := _TO_COPY.search(remedy, at):
-        yield remedy[at : found.start()], False
-        at = found.end() if found["command"] else found.start() + len(found[0].rstrip(".,:"))
-        if not found["command"] and remedy.startswith(" {", at):
+    """Yield each part, and whether it is one to copy."""
+    done = at = 0
+    while found := _CODE_OR_REQUEST.search(remedy, at):
+        code = found["code"]
+        at = found.end() if code else found.start() + len(found[0].rstrip(".,:"))
+        if code and code.count(" ") <= 1 and not code.startswith("shardlift "):
+            continue  # two words, such as `task approve`, only name a command
+        if not code and remedy.startswith(" {", at):
             with suppress(ValueError, RecursionError):
                 at = json.JSONDecoder().raw_decode(remedy, at + 1)[1]
-        yield found["command"] or remedy[found.start() : at], True
-    yield remedy[at:], False
+        yield remedy[done : found.start()], False
+        yield code or remedy[found.start() : at], True
+        done = at
+    yield remedy[done:], False
 
 
 def _title(sheet: Sheet, state: str, reason: str, rule: str) -> None:

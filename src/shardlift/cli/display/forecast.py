@@ -1,73 +1,104 @@
-"""The dry run of a plan, for the person at the terminal."""
+"""The plan of a check in one line for each node. In a large cluster, similar nodes share a line."""
 
 from __future__ import annotations
 
-import typer
+from collections.abc import Iterator, Sequence
+from itertools import groupby
 
 from shardlift.cli.connection.client import Document
-from shardlift.cli.display.output import print_fields, print_table, say
-from shardlift.text.readable import size, some
+from shardlift.cli.display.layout import Sheet
+from shardlift.text.readable import counted, size
 
-_NAMED_MAX = 3
-_ROWS_MAX = 12
-
-
-def print_forecast(forecast: Document, plan: Document | None) -> None:
-    """The first nodes of the plan with where their copies go, then the totals. `plan` None: something blocks it."""
-    nodes = [node for batch in plan["batches"] for node in batch] if plan else []
-    versions = {node["name"]: node["from_version"] for node in nodes}
-    rows = [
-        (one["batch"], one["name"], versions.get(one["name"]), one["copies"], size(one["size_bytes"]), _targets(one),
-         _rest(one))
-        for one in forecast["nodes"][:_ROWS_MAX]
-    ]  # fmt: skip
-    print_table(["BATCH", "NODE", "FROM", "COPIES", "SIZE", "TO", "BESIDES"], rows, empty="")
-    if (more := len(forecast["nodes"]) - len(rows)) > 0:
-        typer.echo(f"and {more} more; --json and --report have all nodes")
-    print_fields(
-        {
-            "copies to move": forecast["copies"],
-            "bytes to copy": size(forecast["size_bytes"]),
-            "fullest disk": _fullest(forecast),
-            "without a node at the end": forecast["waiting"],
-        }
-    )
-    if empty := [node["name"] for node in nodes if node["fresh_data"] and not node["drained"]]:
-        say(f"no copy leaves {some(empty)}: it returns empty, and its copies are rebuilt from others")
-    first = next((node for node in nodes if node["spare_zone"]), None)
-    if first is not None:
-        say(
-            f"while masters move, the temporary master {first['spare']} runs in {first['spare_zone']}:"
-            " it joins first and leaves last"
-        )
-    if not forecast["ends"]:
-        say("a node cannot be evacuated: see the findings of the rule drain_can_end")
+_EACH_MAX = 12  # nodes
+_RUN_MIN = 3  # nodes that are worth a common line
+_TARGETS_MAX = 2
+_KIND = ("canary", "repair", "elected", "drained", "fresh_data")
 
 
-def _fullest(forecast: Document) -> str | None:
-    """Return the disk that becomes fullest at any time of the plan."""
+def add_plan(sheet: Sheet, check: Document, title: str = "Plan") -> Sheet:
+    """Add the dry run of a check or a hop. If a finding blocks, it lacks the `plan`, and so says less."""
+    forecast, plan = check.get("forecast"), check["plan"]
+    if forecast is None:
+        return sheet
+    planned = {node["name"]: node for batch in (plan["batches"] if plan else ()) for node in batch}
+    nodes = [
+        planned.get(one["name"], {}) | one | {"elected": one["name"] == check.get("elected_master")}
+        for one in forecast["nodes"]
+    ]
+    runs = list(_runs(nodes))
+    sheet.blank().text(f"{title}: {_extent(nodes, check['strategy'])}", style="bold")
+    sheet.table(["", "", ""], [(_turns(run), _who(run), "; ".join(_fate(run))) for run in runs], indent=2)
+    for remark in _remarks(forecast, nodes, folded=len(runs) < len(nodes)):
+        sheet.text(remark, indent=2)
+    return sheet.blank()
+
+
+def _extent(nodes: Sequence[Document], strategy: str) -> str:
+    batches = len({node["batch"] for node in nodes})
+    pace = "" if len(nodes) == 1 else ", one at a time" if batches == len(nodes) else f" in {batches} batches"
+    return counted(len(nodes), "node") + pace + ("" if strategy == "auto" else f", strategy {strategy}")
+
+
+def _runs(nodes: Sequence[Document]) -> Iterator[Sequence[Document]]:
+    """Yield the nodes of each line. The first node always has its own."""
+    for _, similar in groupby(nodes, lambda node: (node is nodes[0], *map(node.get, _KIND))):
+        run = list(similar)
+        yield from [run] if len(nodes) > _EACH_MAX and len(run) >= _RUN_MIN else ([node] for node in run)
+
+
+def _turns(run: Sequence[Document]) -> str:
+    return "-".join(dict.fromkeys(str(node["batch"]) for node in (run[0], run[-1])))
+
+
+def _who(run: Sequence[Document]) -> str:
+    return str(run[0]["name"]) if len(run) == 1 else f"{len(run)} nodes"
+
+
+def _fate(run: Sequence[Document]) -> Iterator[str]:
+    """Yield what happens to these nodes, and to the sum of their copies."""
+    first, each = run[0], "each " * (len(run) > 1)
+
+    def copies(field: str, one: str, many: str, size_field: str = "") -> Iterator[str]:
+        if number := sum(node[field] for node in run):
+            amount = f" ({size(sum(node[size_field] for node in run))})" if size_field else ""
+            yield f"1 copy{amount} {one}" if number == 1 else f"{number:,} copies{amount} {many}"
+
+    if first.get("canary"):
+        yield "canary"
+    if first.get("repair"):
+        yield f"{each}is down"
+    if not first["drained"] and ("fresh_data" in first or first["waiting"]):
+        yield each + ("returns empty" if first.get("fresh_data") else "keeps its data")
+    if first["drained"] and not any(node["copies"] or node["held"] or node["kept"] for node in run):
+        yield f"{each}has no copy to move"
+    which, where = "" if first["drained"] else "without a replica ", _targets(run)
+    yield from copies("copies", f"{which}moves to {where} first", f"{which}move to {where} first", "size_bytes")
+    yield from copies("held", "cannot move", "cannot move")
+    yield from copies("kept", "cannot move, but is started elsewhere", "cannot move, but are started elsewhere")
+    yield from copies("alone", "is unavailable meanwhile", "are unavailable meanwhile")
+    yield from copies("rebuilt", "is rebuilt from another", "are rebuilt from others", "rebuilt_bytes")
+    if zones := sorted({node["to_zone"] for node in run if node.get("to_zone")}):
+        yield f"{each}returns in zone {' or '.join(zones)}"
+    if first["elected"]:
+        yield "hands over as master first"
+
+
+def _targets(run: Sequence[Document]) -> str:
+    names = sorted(one["node"] for one in run[0]["targets"])
+    if len(run) > 1:
+        return "other nodes"
+    return " and ".join(names) if len(names) <= _TARGETS_MAX else f"{len(names) + run[0]['other_targets']} nodes"
+
+
+def _remarks(forecast: Document, nodes: Sequence[Document], *, folded: bool) -> Iterator[str]:
+    if first := next((node for node in nodes if node.get("spare_zone")), None):
+        yield f"The temporary master {first['spare']} runs in {first['spare_zone']}: it joins first and leaves last."
+    if forecast["waiting"]:
+        yield f"In the end, no node takes {counted(forecast['waiting'], 'copy', 'copies')}."
     known = [one for one in forecast["peaks"] if one["total_bytes"]]
-    shares = [(one["used_bytes"] / one["total_bytes"], one["node"], one["total_bytes"]) for one in known]
-    if not shares:
-        return None
-    share, name, total_bytes = max(shares)
-    return f"{share:.0%} of {size(total_bytes)} on {name}"
-
-
-def _targets(node: Document) -> str:
-    shown = [f"{one['node']} {one['copies']} ({size(one['size_bytes'])})" for one in node["targets"][:_NAMED_MAX]]
-    more = len(node["targets"]) - len(shown) + node["other_targets"]
-    return ", ".join(shown) + (f" and {more} more" if more else "")
-
-
-def _rest(node: Document) -> str:
-    """Return in words what happens to the copies that do not move."""
-    said = (
-        (node["held"], "cannot move, and are started nowhere else"),
-        (node["kept"], "cannot move, but are started elsewhere"),
-        (node["dropped"], "removed by the engine meanwhile"),
-        (node["waiting"], "stay on its disk until it is back"),
-        (node["alone"], "of these started nowhere else" if node["waiting"] else "started nowhere else"),
-        (node["rebuilt"], "rebuilt once it is back"),
-    )
-    return ", ".join(f"{count} {words}" for count, words in said if count)
+    if forecast["size_bytes"] and known:
+        fullest = max(known, key=lambda one: one["used_bytes"] / one["total_bytes"])
+        share = fullest["used_bytes"] / fullest["total_bytes"] * 100
+        yield f"The fullest disk reaches {share:.0f} % of {size(fullest['total_bytes'])}, on {fullest['node']}."
+    if folded:
+        yield "--json lists every node."

@@ -36,6 +36,7 @@ _MARKS = {
 _CODE = re.compile(r"`[^`]++`")
 _BOUND = "\ue000"  # stands for a space at which no line ends; `printable` lets none through
 _CODE_OR_REQUEST = re.compile(r"(`[^`]++`|\b(?:GET|PUT|POST|DELETE) [\w%*,./?=&-]++ \{[^`]*\})")
+_WORD = re.compile(r"(?:GET |PUT |POST |DELETE )?\S++")
 
 
 class Sheet:
@@ -182,7 +183,7 @@ def _parts(words: str) -> list[str]:
 
 def _filled(words: str, first_room: int, room: int) -> Iterator[str]:
     line, left = "", first_room
-    for word in words.split():
+    for word in _WORD.findall(words):
         if (line or left < room) and cell_len(line) + bool(line) + cell_len(word) > left:
             yield line
             line, left = "", room

@@ -37,10 +37,3 @@ def _commands(commands: Iterable[str], actions: Iterable[Document], *, all_of_th
     """Yield each on a line of its own, so that people can copy it."""
     offered = (one["command"] for one in actions if one["main"] or all_of_them)
     return (f"   {one}" for one in (*commands, *offered) if one)
-
-
-def verdict_of(report: Document) -> str:
-    """Return the verdict of a check as one sentence. An older server only says whether something blocks."""
-    if summary := report.get("summary"):
-        return f"{summary['sentence']}."
-    return "No rule forbids it." if report["ok"] else "A rule forbids it."

@@ -19,6 +19,7 @@ from shardlift.cli.display.questions import at_terminal
 from shardlift.cli.display.screen import Screen, bar, can_redraw, log
 from shardlift.cli.display.task_log import TaskLog
 from shardlift.cli.display.task_view import QUESTION, TaskView, after_verdict, next_steps, of_cluster, verdict
+from shardlift.cli.display.upgrade_path import print_upgrade_path
 from shardlift.errors import ShardliftError
 from shardlift.model import TaskStatus, UpgradePathStatus, WaitKind
 from shardlift.model.wait import FOR_PEOPLE
@@ -153,9 +154,7 @@ def watch_upgrade_path(session: Session, ref: str, *, as_json: bool, is_new: boo
         say(what_is_left(session, ref, again, f"{command('shardlift route abort {}', ref)}; {again}"))
         return INTERRUPTED
     if as_json or not (can_redraw() and stdout().is_terminal):  # a person has just seen all hops
-        from shardlift.cli.commands.upgrade_paths import print_upgrade_path  # noqa: PLC0415 - it imports this module
-
-        print_upgrade_path(path, as_json=as_json)
+        print_upgrade_path(client, path, as_json=as_json)
     if path["status"] == UpgradePathStatus.RUNNING:
         say(next_step(session, again))
     return 0 if path["status"] == UpgradePathStatus.SUCCESS else 1

@@ -12,6 +12,7 @@ from shardlift.planning.allocation.deciders import objections
 from shardlift.planning.allocation.state import Copy, Place, State
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.safety import last_copies
+from shardlift.text.readable import counted
 
 RULE = "drain_can_end"
 _FINDINGS_MAX = 20
@@ -144,7 +145,7 @@ def stuck_findings(
             warns(
                 rule_input.cluster.name,
                 reason="too many copies cannot move, so Shardlift did not try every node for each",
-                evidence=f"{held + kept} copies besides those in the other findings",
+                evidence=f"{counted(held + kept, 'copy', 'copies')} besides those in the other findings",
                 remedy="fix what the other findings say, then try again",
                 rule=RULE,
             )
@@ -155,18 +156,19 @@ def stuck_findings(
 def _finding(rule_input: RuleInput, stuck: Stuck, *, of_canary: bool = False) -> Finding:
     shards = ", ".join(map(str, stuck.shards)) + (" and more" if stuck.copies > len(stuck.shards) else "")
     way = remedy(rule_input, stuck.index, stuck.decider)
+    copies = counted(stuck.copies, "copy", "copies")
     if stuck.held:
-        reason = f"{stuck.copies} copies cannot move, and no other copy of their shards is started ({stuck.decider})"
+        reason = f"{copies} cannot move, and no other copy of their shards is started ({stuck.decider})"
     elif of_canary:
         reason = (
-            f"{stuck.copies} replicas stay unassigned until you approve the canary, because no other node takes them "
-            f"({stuck.decider})"
+            f"{counted(stuck.copies, 'replica stays', 'replicas stay')} unassigned until you approve the canary, "
+            f"because no other node has a place ({stuck.decider})"
         )
         without = "use --no-canary" if rule_input.kind is TaskKind.UPGRADING else "leave out --canary"
         way = f"approve it soon, or {without}, or {way}"
     else:
         reason = (
-            f"{stuck.copies} copies cannot move ({stuck.decider}); other copies of their shards are started, so the "
+            f"{copies} cannot move ({stuck.decider}); other copies of their shards are started, so the "
             "engine can rebuild them when the node is back"
         )
     return (blocks if stuck.held else warns)(

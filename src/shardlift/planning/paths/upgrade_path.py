@@ -32,6 +32,18 @@ def find_upgrade_path(
     return tuple(way)
 
 
+def next_release(running: Collection[Release], images: Iterable[Image]) -> Release:
+    """Return the newest release of the running engine that one hop reaches, or else the running one.
+
+    A cluster that runs two releases first finishes that upgrade.
+    """
+    newest = max(running, key=lambda one: (one[0] is EngineKind.OPENSEARCH, one[1]))
+    if len(set(running)) > 1:
+        return newest
+    reached = (image.version for image in images if image.engine is newest[0] and _allowed(newest, image))
+    return newest[0], max(reached, default=newest[1])
+
+
 def _part(start: Release, goal: Image, stops: Collection[Image]) -> tuple[Image, ...]:
     """Search the releases breadth first. Only the last hop may lead to another image of the same release."""
     ways: dict[Release, tuple[Image, ...]] = {start: ()}

@@ -39,14 +39,19 @@ def nodes_present(rule_input: RuleInput) -> Iterator[Finding]:
     for node in rule_input.out:
         if rule_input.node is not None and node.name in {rule_input.node.name, *rule_input.mates}:
             continue
-        report, then = (
-            (warns, "Shardlift repairs it first") if node.name in repaired else (blocks, "this task leaves it out")
-        )
+        if node.name not in repaired:
+            report, then = blocks, "this task leaves it out"
+            remedy = f"read its log and start it; once {node.url} answers and GET _cat/nodes lists it, try again"
+        elif rule_input.kind is TaskKind.REPLACING:
+            report, then, remedy = warns, "Shardlift replaces it", "make sure that its old engine stays stopped"
+        else:
+            report, then = warns, "Shardlift repairs it first"
+            remedy = "find the cause in its log, and remove it; the task starts the node"
         yield report(
             node.name,
             reason=f"the node is not in the cluster; {then}",
-            evidence=f"{len(rule_input.seen.nodes)} nodes are: {some(sorted(rule_input.seen.members)) or 'none'}",
-            remedy=f"read its log and start it; once {node.url} answers and GET _cat/nodes lists it, try again",
+            evidence=f"the cluster has {some(sorted(rule_input.seen.members)) or 'no node'}",
+            remedy=remedy,
         )
 
 
@@ -166,7 +171,7 @@ def master_quorum(rule_input: RuleInput) -> Iterator[Finding]:
         yield blocks(
             reason=f"with fewer than {MASTERS_MIN} master-eligible nodes, the cluster can halt if one stops",
             evidence=f"master-eligible nodes: {some(sorted(masters)) or 'none'}",
-            remedy=f"add {MASTERS_MIN - len(masters)} master-eligible nodes, then try again",
+            remedy=f"add {counted(MASTERS_MIN - len(masters), 'master-eligible node')}, then try again",
         )
         return
     problem = _election_problem(rule_input, masters)
@@ -266,7 +271,7 @@ def only_copies(node: str, alone: list[str], indices: Iterable[IndexSeen] = (), 
     ]
     return blocks(
         node,
-        reason=f"{len(alone)} shards have no other started copy",
+        reason=f"{counted(len(alone), 'shard has', 'shards have')} no other started copy",
         evidence=some(alone),
         remedy=f"{' and '.join(requests) or 'let each of them have a replica on another node'}, and wait for green"
         + other,

@@ -6,12 +6,12 @@ from collections import Counter
 from collections.abc import Iterator
 from datetime import timedelta
 
-from shardlift.model import ADOPTED, SSH, EngineKind, Finding, Observation, Version
+from shardlift.model import ADOPTED, SSH, EngineKind, Finding, Observation, TaskKind, Version
 from shardlift.model.backups import own_repository
 from shardlift.model.finding import FindingTag
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.text.printed import command, named, request
-from shardlift.text.readable import some
+from shardlift.text.readable import counted, some
 
 _BACKUP_AGE_MAX = timedelta(days=2)
 _CLOSED_SHARDS = Version(7, 2, 0)  # before, a snapshot with a closed index fails
@@ -26,21 +26,23 @@ def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
     """
     if not rule_input.backup_check:
         return
-    seen = rule_input.seen
+    seen, without = rule_input.seen, "send indices_backup_check false"
+    if rule_input.kind is TaskKind.UPGRADING:  # the other commands lack that option
+        without = "leave out --backup-check (in the CSS API: indices_backup_check false)"
     if seen.snapshotted is None:
         yield blocks(
             reason="nobody knows whether the indices are in a snapshot",
             evidence="GET _snapshot/_all did not answer",
-            remedy="once GET _snapshot/_all answers this login, try again; or send indices_backup_check false",
+            remedy=f"once GET _snapshot/_all answers this login, try again; or {without}",
         )
         return
     missing = sorted(index.name for index in seen.indices if index.name not in seen.snapshotted)
     if missing:
         yield blocks(
             some(missing),
-            reason=f"{len(missing)} indices are in no successful snapshot",
+            reason=f"{counted(len(missing), 'index is', 'indices are')} in no successful snapshot",
             evidence=_why_missing(seen, missing),
-            remedy=f"{_take(rule_input)}, or send indices_backup_check false",
+            remedy=f"{_take(rule_input)}, or {without}",
             tag=FindingTag.SNAPSHOT_POSSIBLE if _has_own_repository(rule_input) else None,
         )
     stale = {
@@ -52,7 +54,7 @@ def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
     if stale:
         yield warns(
             some(list(stale)),
-            reason=f"the newest snapshot of {len(stale)} indices is old or lacks shards",
+            reason=f"the newest snapshot of {counted(len(stale), 'index', 'indices')} is old or lacks shards",
             evidence=some(list(stale.values())),
             remedy=_take(rule_input),
         )
@@ -66,7 +68,9 @@ def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def _why_missing(seen: Observation, missing: list[str]) -> str:
-    said = [f"{len(seen.snapshotted or ())} indices are in one"]
+    said = [
+        f"{counted(len(seen.snapshotted), 'index is', 'indices are')} in one" if seen.snapshotted else "none is in one"
+    ]
     if uncounted := list(dict.fromkeys(seen.uncounted[name] for name in missing if name in seen.uncounted)):
         said.append(some(uncounted))
     if read_only := [one.name for one in seen.repositories if one.read_only]:

@@ -21,7 +21,7 @@ from shardlift.model import (
 from shardlift.planning.allocation.limits import words
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.zones import held_settings
-from shardlift.text.readable import size
+from shardlift.text.readable import counted, size
 
 # CSS asks for 20 % of the disk to stay free while one node's data sits on the others; also below the engines' own low
 # watermark of 85 %.
@@ -77,7 +77,7 @@ def dead_node_is_down(rule_input: RuleInput) -> Iterator[Finding]:
             yield warns(
                 node.name,
                 reason="the node is in the cluster, and would return with an empty disk",
-                evidence=f"it serves {copies} shard copies, which would be rebuilt from others",
+                evidence=f"it serves {counted(copies, 'shard copy', 'shard copies')}, which others would rebuild",
                 remedy="evacuate it first: leave out --no-migrate-data",
             )
 

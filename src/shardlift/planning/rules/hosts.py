@@ -13,7 +13,7 @@ from shardlift.planning.rules.next_start import host_quiet
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.releases.built_in import is_built_in
 from shardlift.text.printed import command, request
-from shardlift.text.readable import some
+from shardlift.text.readable import release_name, some
 
 _REHEARSED = {  # how to report the answer, the reason, and the remedy
     "fails": (
@@ -42,7 +42,7 @@ def target_differs(rule_input: RuleInput) -> Iterator[Finding]:
     if not rule_input.to_stop:
         yield blocks(
             reason="all nodes already run the target image",
-            evidence=f"image {rule_input.image.display_name}",
+            evidence=f"they run {release_name(rule_input.image.reference)}",
             remedy="choose another image (`shardlift image list`)",
         )
 
@@ -59,7 +59,8 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
         if reason is not None:
             back = engine is rule_input.image.engine and rule_input.image.version < version
             yield blocks(
-                reason=f"{engine} {version} cannot go to {rule_input.image.reference} in one rolling upgrade",
+                reason=f"{release_name(f'{engine}:{version}')} cannot go to {release_name(rule_input.image.reference)} "
+                "in one rolling upgrade",
                 evidence=reason,
                 remedy="choose a newer version (`shardlift image list`); to go back, restore an earlier snapshot "
                 "into a new cluster"
@@ -111,7 +112,7 @@ def index_compatible(rule_input: RuleInput) -> Iterator[Finding]:
         if reason is not None:
             yield blocks(
                 index.name,
-                reason="the target cannot open this index",
+                reason=f"{release_name(rule_input.image.reference)} cannot open such old indices",
                 evidence=reason,
                 remedy=_rebuild(rule_input, index),
             )
@@ -122,8 +123,9 @@ def _rebuild(rule_input: RuleInput, index: IndexSeen) -> str:
     cluster, name = rule_input.cluster, index.name
     if is_system(index) and not (cluster.id and disposable(index)):
         return rebuild_by_engine(index, rule_input.seen)
+    how = command("shardlift reindex {} --for {}", cluster.name, rule_input.image.reference)
     ways = (
-        f"`{command('shardlift reindex {} --for {}', cluster.name, rule_input.image.reference)}` rebuilds it"
+        f"rebuild all old indices with `{how}`"
         if cluster.id
         else "reindex it into a new index; Shardlift can do that after `shardlift cluster adopt NAME URL`"
     )

@@ -169,6 +169,29 @@ def _asked(rule: Rule, kind: TaskKind) -> bool:
     return kind is TaskKind.UPGRADING or rule not in _UPGRADES_ONLY
 
 
+def rules_held(rule_input: RuleInput, findings: Iterable[Finding]) -> tuple[str, ...]:
+    """Return the names of the rules without a finding. One that is switched off, or has seen nothing, does not hold."""
+    ready, reports = rule_input.seen.readiness, rule_input.hosts.values()
+    judges: dict[Rule, object] = {
+        **dict.fromkeys((*_READINESS, readiness.certificates_valid), ready),
+        **dict.fromkeys((hosts.hosts_ready, next_start.node_can_start), reports),
+        hosts.target_starts: any(report.rehearsal for report in reports),
+        hosts.plugins_available: rule_input.image_plugins is not None,
+        hosts.java_available: not rule_input.operated,
+        readiness.own_java_fits: ready and rule_input.operated,
+        readiness.jvm_options_fit: ready and not rule_input.translates,
+        availability.canary_name_clear: rule_input.canary,
+        backups.indices_backed_up: rule_input.backup_check,
+        cluster_state.load_low: rule_input.load_check,
+        disks.dead_node_is_down: rule_input.unsaved,
+        disks.empty_disk_room: rule_input.unsaved or rule_input.new_hosts,
+        zones.zone_ceiling: rule_input.to_zones,
+    }
+    rules = (rule for rule in (*PLAN_RULES, *BATCH_RULES) if _asked(rule, rule_input.kind) and judges.get(rule, True))
+    names = {rule.__name__ for rule in rules} - {finding.rule for finding in findings}
+    return tuple(sorted(names & ALONE if len(rule_input.cluster.nodes) == 1 else names))
+
+
 def check_node(rule_input: RuleInput) -> tuple[Finding, ...]:
     """Return all findings about stopping `rule_input.node` now, in the order of the rules."""
     assert rule_input.node is not None, "the question is about one node"

@@ -14,7 +14,7 @@ from shardlift.planning.plan.votes import masters_at_once
 from shardlift.planning.roles import TIERS, eligible, expected_masters, tier
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.safety import last_copies
-from shardlift.text.readable import some
+from shardlift.text.readable import counted, some
 
 _TIER_NAMES = (*TIERS, "data", "without data", "masters alone")
 
@@ -169,7 +169,7 @@ def no_shared_shards(rule_input: RuleInput) -> Iterator[Finding]:
         if shared:
             yield blocks(
                 str(batch),
-                reason=f"{len(shared)} shards have copies on more than one of these nodes",
+                reason=f"{counted(len(shared), 'shard has', 'shards have')} copies on more than one of these nodes",
                 evidence=some([f"{index}[{shard}]" for index, shard in sorted(shared)]),
                 remedy="put these nodes into different batches",
             )

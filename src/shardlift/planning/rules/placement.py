@@ -10,7 +10,7 @@ from shardlift.planning.allocation.limits import words
 from shardlift.planning.roles import expected_data
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.text.printed import request
-from shardlift.text.readable import some
+from shardlift.text.readable import counted, some
 
 _SHARDS_MAX = "cluster.max_shards_per_node"
 _SHARDS_MAX_DEFAULT = 1000
@@ -34,7 +34,8 @@ def copies_fit(rule_input: RuleInput) -> Iterator[Finding]:
         copies = replicas_needed(index) + 1
         yield blocks(
             index.name,
-            reason=f"during an evacuation, only {room} nodes are left for {copies} copies of each shard",
+            reason=f"during an evacuation, only {counted(room, 'node is', 'nodes are')} left for "
+            f"{copies} copies of each shard",
             evidence=f"number_of_replicas is {index.replicas}, with {len(expected_data(rule_input))} data nodes",
             remedy=f"add a data node{rule_input.or_strategy(Strategy.IN_PLACE)}"
             + (f", or {drop_replicas(index, room - 1)}" if room > 0 else ""),
@@ -160,7 +161,8 @@ def searchable_snapshots(rule_input: RuleInput) -> Iterator[Finding]:
     if found:
         yield warns(
             some(found),
-            reason=f"{len(found)} indices are mounted from snapshots: each move reads from the repository",
+            reason=f"{counted(len(found), 'index is', 'indices are')} mounted from snapshots: "
+            "each move reads from the repository",
             evidence="index.store.type is snapshot or remote_snapshot",
             remedy="check that every node reaches each repository of GET _snapshot: POST _snapshot/REPOSITORY/_verify",
         )
@@ -206,7 +208,8 @@ def dangling_indices(rule_input: RuleInput) -> Iterator[Finding]:
     elif found:
         yield warns(
             some(list(found)),
-            reason=f"{len(found)} indices are on a disk but not in the cluster; evacuated nodes lose them",
+            reason=f"{counted(len(found), 'index is', 'indices are')} on a disk but not in the cluster, and lost "
+            "with an evacuation",
             evidence="GET _dangling lists them",
             remedy="with each index_uuid of GET _dangling: POST _dangling/UUID?accept_data_loss=true imports the "
             "index; or DELETE _dangling/UUID?accept_data_loss=true, which deletes all its documents",

@@ -14,7 +14,7 @@ from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.releases.jvm_options import refused_options
 from shardlift.releases.known_faults import faults_of
 from shardlift.releases.removed_settings import removed_in
-from shardlift.text.readable import some
+from shardlift.text.readable import release_name, some
 
 OVERRIDE = "compatibility.override_main_response_version"
 _SECURITY = "/_plugins/_security/api/validate"
@@ -229,7 +229,8 @@ def jvm_options_fit(rule_input: RuleInput) -> Iterator[Finding]:
         if nodes:
             yield warns(
                 some(nodes),
-                reason=f"{target.reference} does not start if these nodes keep their jvm.options: {old.what}",
+                reason=f"{release_name(target.reference)} does not start if these nodes keep their jvm.options: "
+                f"{old.what}",
                 evidence=old.source,
                 remedy="move your own lines, such as -Xms and -Xmx, to a file in jvm.options.d; when you install the "
                 "new version, take its jvm.options. Over SSH, Shardlift changes the file for you",

@@ -11,8 +11,9 @@ from fastapi import APIRouter, Path, Query
 from pydantic import AliasPath, BaseModel, BeforeValidator, ConfigDict, Field, field_validator
 
 from shardlift.access.rights import Right, serves
-from shardlift.model import Access, Image, SshLogin, Strategy
+from shardlift.model import Access, Image, Observation, SshLogin, Strategy
 from shardlift.model.values import addresses
+from shardlift.planning.paths.upgrade_path import next_release
 from shardlift.releases.plain import host_release
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
@@ -67,7 +68,7 @@ Host = Annotated[str, Path(description="Name or address, as Shardlift reaches it
 class ExistingBody(AccessBody):
     """The check of an existing cluster. Nothing of it is stored."""
 
-    image: ImageRef = Field(description="Target, such as `opensearch:3.4.0`")
+    image: ImageRef = Field(default="", description="Target; by default the newest release that one hop reaches")
     strategy: Strategy = Field(default=Strategy.AUTO, description="Upgrade strategy")
     batch_size: int = Field(default=1, ge=1, le=1000, description="Nodes that are upgraded at the same time")
     backup_check: bool = Field(default=False, description="Refuse unless every index is in a successful snapshot")
@@ -196,8 +197,9 @@ async def check_existing_cluster(caller: SignedIn) -> ExistingAnswer:
     body = native_parsed(ExistingBody, caller.body)
     backend = caller.service.backend
 
-    def target(engine: str) -> Image:
-        named = backend.catalogue.plain(body.image, engine)
+    def target(seen: Observation) -> Image:
+        engine, version = next_release({(node.engine, node.version) for node in seen.nodes}, backend.images())
+        named = backend.catalogue.plain(body.image or str(version), engine)
         return host_release(named, backend.images()) or backend.image(named)
 
     report = await check_existing(
@@ -207,7 +209,8 @@ async def check_existing_cluster(caller: SignedIn) -> ExistingAnswer:
         batch_size=body.batch_size,
         backup_check=body.backup_check,
     )
-    return with_verdict(ExistingAnswer.about(report), existing_verdict(report))
+    report = report if body.image else replace(report, check=report.check.unless_up_to_date())
+    return with_verdict(ExistingAnswer.about(report), existing_verdict(report, named=bool(body.image)))
 
 
 @router.post("/adoptions", summary="Adopts an existing cluster", openapi_extra=body_of(AdoptBody))

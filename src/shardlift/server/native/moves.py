@@ -18,7 +18,7 @@ from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster
 from shardlift.server.native.policies import with_policy
 from shardlift.server.native.schemas import CheckAnswer, PolicyBody, TaskDocument
-from shardlift.server.native.summaries import with_verdict
+from shardlift.server.native.summaries import refused_as_checked, with_verdict
 from shardlift.service.service import Service
 from shardlift.summary import summaries
 
@@ -142,7 +142,8 @@ def _restart(found: Located) -> RestartRequest:
 
 
 async def _begin(found: Located, request: Move) -> TaskDocument:
-    return TaskDocument.of(await found.service.move(request, found.scope), found.clock.now())
+    with refused_as_checked(found, request):
+        return TaskDocument.of(await found.service.move(request, found.scope), found.clock.now())
 
 
 async def _check(found: Located, request: Move) -> CheckAnswer:

@@ -180,6 +180,12 @@ class UpgradeBody(BaseModel):
     )
 
 
+class CheckBody(UpgradeBody):
+    """The check of an upgrade. Unknown keys are ignored."""
+
+    image: ImageRef = Field(default="", description="Image to go to; by default the newest that one hop reaches")
+
+
 class ActionDocument(Document):
     """A request or a command of a runbook."""
 
@@ -565,6 +571,8 @@ class CheckAnswer(Document):
     read_first: str | None = Field(
         default=None, description="The vendor's page about the new major version; null for none"
     )
+    rules_held: list[str] = Field(default=[], description="Rules that had something to judge, and found nothing")
+    elected_master: str | None = Field(default=None, description="Name of that node; null if there is none")
     summary: SummaryDocument | None = Field(default=None, description="The verdict")
 
 
@@ -787,6 +795,18 @@ class HopReportDocument(Document):
     )
     plan: PlanDocument | None = Field(
         validation_alias=AliasPath("check", "plan"), description="The plan; null if a finding blocks"
+    )
+    forecast: ForecastDocument | None = Field(
+        default=None, validation_alias=AliasPath("check", "forecast"), description="Its dry run"
+    )
+    read_first: str | None = Field(
+        default=None, validation_alias=AliasPath("check", "read_first"), description="As in a check"
+    )
+    rules_held: list[str] = Field(
+        default=[], validation_alias=AliasPath("check", "rules_held"), description="As in a check"
+    )
+    elected_master: str | None = Field(
+        default=None, validation_alias=AliasPath("check", "elected_master"), description="As in a check, today"
     )
 
 

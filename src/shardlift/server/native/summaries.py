@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import TypeVar
 
 from shardlift.access.rights import Right, may
+from shardlift.errors import RefusedError
+from shardlift.model.requests import Move, UpgradeRequest
+from shardlift.server.auth.callers import Located
 from shardlift.server.native.schemas import (
     CheckAnswer,
     LiveDocument,
@@ -13,7 +18,7 @@ from shardlift.server.native.schemas import (
     UpgradePathReportDocument,
 )
 from shardlift.service.service import Service
-from shardlift.summary import summaries
+from shardlift.summary import of_check, summaries
 from shardlift.summary.brief import brief
 from shardlift.summary.data import Summary
 from shardlift.summary.live import live
@@ -55,3 +60,20 @@ def live_of(standing: Standing) -> LiveDocument:
 def with_verdict(answer: Checked, verdict: Summary) -> Checked:
     answer.summary = SummaryDocument.model_validate(verdict)
     return answer
+
+
+@contextmanager
+def refused_as_checked(found: Located, request: UpgradeRequest | Move) -> Iterator[None]:
+    """Give a refusal by rules the sentence that the check of the same request has."""
+    try:
+        yield
+    except RefusedError as error:
+        if error.findings:
+            cluster = found.cluster
+            wish = (
+                of_check.upgrade_wish(found.service.backend.target(cluster, request.image))
+                if isinstance(request, UpgradeRequest)
+                else of_check.move_wish(cluster, request)
+            )
+            error.message = str(of_check.verdict(cluster, wish, error.findings, ()).sentence)
+        raise

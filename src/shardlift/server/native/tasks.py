@@ -25,6 +25,7 @@ from shardlift.server.native.schemas import (
     ActionDocument,
     ActivityList,
     CheckAnswer,
+    CheckBody,
     ClusterDocument,
     ClusterPage,
     ImageDocument,
@@ -37,7 +38,14 @@ from shardlift.server.native.schemas import (
     TaskPage,
     UpgradeBody,
 )
-from shardlift.server.native.summaries import live_of, now_of, summary_of_cluster, summary_of_task, with_verdict
+from shardlift.server.native.summaries import (
+    live_of,
+    now_of,
+    refused_as_checked,
+    summary_of_cluster,
+    summary_of_task,
+    with_verdict,
+)
 from shardlift.server.waiting import unless_gone, waiting_of
 from shardlift.service.service import Service
 from shardlift.summary import standings, summaries
@@ -117,14 +125,15 @@ async def list_targets(
 
 
 @router.post(
-    "/clusters/{cluster}/checks", summary="All checks and the dry run of an upgrade", openapi_extra=body_of(UpgradeBody)
+    "/clusters/{cluster}/checks", summary="All checks and the dry run of an upgrade", openapi_extra=body_of(CheckBody)
 )
 @serves(Service.check)
 async def check(found: ToCheck) -> CheckAnswer:
     """Changes nothing. If a finding blocks, `plan` is null; each finding names its reason and remedy."""
-    body = native_parsed(UpgradeBody, found.body)
-    report = await found.service.check(upgrade_request_of(found, body), snapshot=body.snapshot)
-    verdict = await summaries.of_upgrade_check(found.service, found.cluster, [report], snapshot=body.snapshot)
+    service, body = found.service, native_parsed(CheckBody, found.body)
+    report, named = await service.check(upgrade_request_of(found, body), snapshot=body.snapshot), bool(body.image)
+    report = report if named else report.unless_up_to_date()
+    verdict = await summaries.of_upgrade_check(service, found.cluster, [report], snapshot=body.snapshot, named=named)
     return with_verdict(CheckAnswer.model_validate(report), verdict)
 
 
@@ -144,7 +153,9 @@ async def write_runbook(found: OfCluster) -> RunbookAnswer:
 @serves(Service.upgrade)
 async def upgrade(found: OfCluster) -> TaskDocument:
     """Answers after all checks, with the RUNNING task."""
-    task = await found.service.upgrade(upgrade_request(found), found.scope)
+    request = upgrade_request(found)
+    with refused_as_checked(found, request):
+        task = await found.service.upgrade(request, found.scope)
     return _task(found, task)
 
 

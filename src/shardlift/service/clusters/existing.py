@@ -25,10 +25,8 @@ from shardlift.planning.allocation.limits import zone_attribute
 from shardlift.planning.estimates.first_estimate import guess_s
 from shardlift.planning.estimates.new_indices import new_indices_findings
 from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT
-from shardlift.planning.paths.versions import breaking_changes
 from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.planning.snapshots import last_snapshots
 from shardlift.system.clock import SystemClock
 from shardlift.work.checking.observation import observe
 from shardlift.work.checking.reports import CheckReport
@@ -56,7 +54,7 @@ class ExistingReport:
 @needs(Right.CHECK_BY_URL)
 async def check_existing(
     access: Access,
-    target: Image | Callable[[str], Image],
+    target: Image | Callable[[Observation], Image],
     *,
     strategy: Strategy,
     batch_size: int = 1,
@@ -64,14 +62,14 @@ async def check_existing(
 ) -> ExistingReport:
     """Read the whole cluster once, ask every rule, and plan its upgrade. Raises UsageError or EngineError.
 
-    `target` may be a function of the cluster's engine, because a version alone, such as `3.4`, is one of that engine.
+    `target` may be a function of what runs there, because a version alone, such as `3.4`, is one of that engine.
     """
     from shardlift.engine.rest import enter  # noqa: PLC0415  (slow to import, and most commands do not need it)
 
     engine, name = await enter(access)
     async with engine:
         seen = await observe(engine, SystemClock(), readiness=True)
-    image = target if isinstance(target, Image) else target(max(seen.nodes, key=lambda node: node.release).engine)
+    image = target if isinstance(target, Image) else target(seen)
 
     def image_of(node: NodeSeen) -> str:  # nodes that run the target already need no upgrade
         return image.id if (node.engine, node.version) == (image.engine, image.version) else ""
@@ -89,9 +87,7 @@ async def check_existing(
     low_s, high_s = (None, None) if forecast is None else _duration_s(seen, forecast)
     if high_s is not None:
         findings += new_indices_findings(name, seen, high_s)
-    page = breaking_changes({(node.engine, node.version) for node in seen.nodes}, image)
-    saved = last_snapshots(seen)
-    check = CheckReport("", image.id, strategy, findings, plan, forecast, snapshots=saved, read_first=page)
+    check = CheckReport.of(asked, findings, plan, forecast)
     return ExistingReport(asked.cluster, seen, image, check, low_s, high_s, tuple(sorted(engine.refused)))
 
 

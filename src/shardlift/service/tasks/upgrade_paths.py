@@ -316,4 +316,4 @@ def _checked(later: RuleInput, known: set[tuple[str, str, str]]) -> CheckReport:
     """Check a later hop, without the findings that an earlier hop has too."""
     plan, forecast, findings = plan_and_forecast(later)
     fresh = tuple(one for one in findings if _identity(one) not in known)
-    return CheckReport(later.cluster.id, later.image.id, later.strategy, fresh, plan, forecast)
+    return replace(CheckReport.of(later, findings, plan, forecast), findings=fresh, snapshots=None)

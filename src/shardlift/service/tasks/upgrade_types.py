@@ -10,7 +10,9 @@ from collections.abc import Sequence
 from shardlift.errors import UsageError
 from shardlift.hosts.protocol import Driver, Hosts, Provisioner
 from shardlift.model import Cluster, EngineKind, Image, Policy, Strategy, Version
+from shardlift.planning.paths.upgrade_path import next_release
 from shardlift.planning.paths.versions import hop_allowed
+from shardlift.releases.plain import plain_release
 from shardlift.text.printed import command
 
 
@@ -36,6 +38,11 @@ def targets(cluster: Cluster, upgrade_type: str, images: Sequence[Image]) -> tup
         and (upgrade_type != "same" or _is_newer(image, cluster, images))
         and all(hop_allowed(*release, image.engine, image.version) is None for release in releases)
     )
+
+
+def usual_target(cluster: Cluster, images: Sequence[Image]) -> str:
+    """Return the release that a check takes if its request names none."""
+    return "{}:{}".format(*next_release(_releases(cluster, images), images))
 
 
 def require_type(cluster: Cluster, image: Image, upgrade_type: str, images: Sequence[Image]) -> None:
@@ -71,7 +78,8 @@ def _is_newer(image: Image, cluster: Cluster, images: Sequence[Image]) -> bool:
 
 def _releases(cluster: Cluster, images: Sequence[Image]) -> set[tuple[EngineKind, Version]]:
     """Return the releases that the nodes run: two of them after an upgrade that ended half done."""
-    known = {image.id: (image.engine, image.version) for image in images}
+    plain = filter(None, map(plain_release, {node.image_id for node in cluster.nodes}))
+    known = {image.id: (image.engine, image.version) for image in (*plain, *images)}
     return {known.get(node.image_id, (cluster.engine, cluster.version)) for node in cluster.nodes}
 
 

@@ -25,10 +25,8 @@ from shardlift.model import (
 )
 from shardlift.model.requests import Intent
 from shardlift.planning.advice.blocked_copies import not_asked_finding, refused_findings
-from shardlift.planning.paths.versions import breaking_changes
 from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.planning.snapshots import last_snapshots
 from shardlift.store.store import require_free
 from shardlift.system.clock import Clock
 from shardlift.work.checking.move_check import foreseen, surveyed
@@ -93,13 +91,8 @@ async def check_rules(
     diffs = {name: host.rehearsal.diffs for name, host in rule_input.hosts.items() if host.rehearsal is not None}
     hosts = rule_input.new_hosts
     changes = tuple(FileChange((name,), diff, hosts[name].name) for name, new in moves.arriving.items() for diff in new)
-    changes, saved = changes + _file_changes({**diffs, **moves.staying}), last_snapshots(rule_input.seen)
-    running = {(node.engine, node.version) for node in rule_input.seen.nodes}
-    report = CheckReport(
-        cluster.id, image.id, rule_input.strategy, findings, plan, forecast, changes, saved,
-        breaking_changes(running, image),
-    )  # fmt: skip
-    return report, rule_input
+    changes += _file_changes({**diffs, **moves.staying})
+    return replace(CheckReport.of(rule_input, findings, plan, forecast), file_changes=changes), rule_input
 
 
 async def _planned(

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from shardlift.model import Finding, Forecast, Plan, PlannedHop, Severity, Strategy
-from shardlift.planning.snapshots import LastSnapshots
+from shardlift.planning.paths.versions import breaking_changes
+from shardlift.planning.rules.hosts import target_differs
+from shardlift.planning.rules.lists import rules_held
+from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.planning.snapshots import LastSnapshots, last_snapshots
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +31,7 @@ class CheckReport:
     `forecast`: the dry run, also of a plan that a finding blocks; None if there is nothing to do. `file_changes`: what
     the upgrade would change in configuration files, if a rehearsal has shown it. `snapshots`: None for a later hop.
     `read_first`: the vendor's page about breaking changes, None without a new major version.
+    `rules_held`: the rules that had something to judge, and found nothing. `elected_master`: its name.
     """
 
     cluster_id: str
@@ -38,6 +43,27 @@ class CheckReport:
     file_changes: tuple[FileChange, ...] = ()
     snapshots: LastSnapshots | None = None
     read_first: str | None = None
+    rules_held: tuple[str, ...] = ()
+    elected_master: str | None = None
+
+    @classmethod
+    def of(
+        cls, asked: RuleInput, findings: tuple[Finding, ...], plan: Plan | None, forecast: Forecast | None
+    ) -> CheckReport:
+        """Return the report on what the rules and the dry run have found."""
+        seen = asked.seen
+        return cls(
+            asked.cluster.id, asked.image.id, asked.strategy, findings, plan, forecast,
+            snapshots=last_snapshots(seen),
+            read_first=breaking_changes({(node.engine, node.version) for node in seen.nodes}, asked.image),
+            rules_held=rules_held(asked, findings),
+            elected_master=seen.elected,
+        )  # fmt: skip
+
+    def unless_up_to_date(self) -> CheckReport:
+        """Return the report for someone who has named no target: nothing to do is no obstacle then."""
+        up_to_date = any(finding.rule == target_differs.__name__ for finding in self.findings)
+        return replace(self, findings=(), rules_held=()) if up_to_date else self
 
     @property
     def blocking(self) -> tuple[Finding, ...]:

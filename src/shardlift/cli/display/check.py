@@ -1,0 +1,91 @@
+"""The one view of a check: by URL, of a cluster, of an upgrade path, of a restart, a replacement or a move."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from shardlift.cli.connection.client import Document
+from shardlift.cli.display.findings import add_findings, add_remedy
+from shardlift.cli.display.forecast import add_plan
+from shardlift.cli.display.layout import Sheet
+from shardlift.cli.display.output import stdout
+from shardlift.text.printed import command
+from shardlift.text.readable import counted, release_name, size, some
+
+
+def check_sheet(report: Document, cluster: str, *, reindex: bool = False) -> Sheet:
+    """Return verdict, findings, plan and facts. `report`: of a check, or of an upgrade path with its `hops`.
+
+    `reindex`: Shardlift rebuilds old indices between the hops. An older server sends neither summary nor rules.
+    """
+    summary, hops = report.get("summary") or {}, report.get("hops") or [report]
+    state = summary.get("state", "ok") if report["ok"] or summary.get("state") == "ok" else "block"
+    sheet = Sheet(stdout()).headline(state, verdict_of(report))
+    if summary.get("detail"):
+        add_remedy(sheet, summary["detail"], indent=2)
+    for refusal in report.get("refused", ()):
+        sheet.text(refusal, indent=2, lead="Not read: ", hang=4)
+    if report["ok"] or state != "ok":  # otherwise all nodes run the target, which the verdict has said
+        to_mind = {step["rule"] for step in summary.get("steps", ())}
+        add_findings(sheet, (one for hop in hops for one in hop["findings"]), cluster=cluster, to_mind=to_mind)
+    _add_file_changes(sheet, report.get("file_changes", ()))
+    if "hops" in report:
+        _add_hops(sheet, hops, cluster, reindex=reindex)
+    add_plan(sheet, hops[0], "Plan of step 1" if "hops" in report else "Plan")
+    sheet.blank().fields(facts_of(summary)).blank()
+    _add_rules(sheet, hops)
+    for page in dict.fromkeys(filter(None, (hop.get("read_first") for hop in hops))):
+        sheet.text(page, lead="Breaking changes: ", hang=2)
+    return sheet
+
+
+def verdict_of(report: Document) -> str:
+    """Return the verdict of a check as one sentence. An older server only says whether something blocks."""
+    if summary := report.get("summary"):
+        return f"{summary['sentence']}."
+    return "No rule forbids it." if report["ok"] else "A rule forbids it."
+
+
+def facts_of(summary: Document) -> dict[str, str]:
+    """Return each fact of a verdict as one text, by its label."""
+    return {one["label"]: ". ".join(filter(None, (one["answer"], one["why"]))) for one in summary.get("facts", ())}
+
+
+def _add_file_changes(sheet: Sheet, changes: Iterable[Document]) -> None:
+    for change in changes:
+        nodes, host = ", ".join(change["nodes"]), change.get("new_host")
+        what = f"write this file on {host}, the new host of {nodes}" if host else f"change this file on {nodes}"
+        sheet.blank().text(f"Shardlift will {what}:", style="bold")
+        for line in change["diff"].splitlines():
+            sheet.command(line)
+
+
+def _add_hops(sheet: Sheet, hops: Sequence[Document], cluster: str, *, reindex: bool) -> None:
+    sheet.blank().text(f"Upgrade path: {counted(len(hops), 'step')}, each a rolling upgrade", style="bold")
+    for number, hop in enumerate(hops, 1):
+        source, target = release_name(hop["from"]), release_name(hop["to"])
+        amounts = [
+            f"{size(hop[field])} to {verb}"
+            for field, verb in (("bytes_to_copy", "move"), ("download_bytes", "download"))
+            if hop[field]
+        ]
+        rules = sorted({one["rule"] for one in hop["findings"] if one["severity"] == "block"})
+        blocked = [f"blocked by {some(rules)}"] if rules else []
+        sheet.text("; ".join((f"{source} to {target}", *amounts, *blocked)), indent=2, lead=f"{number}  ")
+        if old := hop["rebuild_first"]:
+            how = command("shardlift reindex {} --for {}", cluster, hop["to"])
+            way = (
+                "Shardlift first copies each into a new index, then deletes the old one. Until then, clients cannot "
+                "write to it."
+                if reindex
+                else f"With --reindex, Shardlift rebuilds them. Otherwise it waits here until you run `{how}`"
+            )
+            sheet.text(f"It cannot open {counted(len(old), 'index', 'indices')}: {some(old)}.", indent=5)
+            add_remedy(sheet, way, indent=5)
+
+
+def _add_rules(sheet: Sheet, hops: Sequence[Document]) -> None:
+    found = {one["rule"] for hop in hops for one in hop["findings"]}
+    if hops[0].get("forecast") and (held := len(set(hops[0].get("rules_held", ())) - found)):
+        other = "other " if found else ""
+        sheet.text(f"{counted(held, f'{other}rule holds', f'{other}rules hold')}. Nothing was changed.")

@@ -1,0 +1,49 @@
+"""An upgrade path that has begun: how it stands, and one line for each hop."""
+
+from __future__ import annotations
+
+from shardlift.cli.connection.client import Client, Document
+from shardlift.cli.display.findings import add_remedy
+from shardlift.cli.display.layout import Sheet
+from shardlift.cli.display.output import print_json, stdout
+from shardlift.model import TaskStatus, UpgradePathStatus
+from shardlift.text.readable import release_name
+
+_HOPS = {"SUCCESS": ("ok", "done"), "RUNNING": ("running", "runs"), "WAITING": ("later", "not begun")}
+
+
+def print_upgrade_path(client: Client, path: Document, *, as_json: bool) -> None:
+    """Print the path. While it runs, the answer is the summary of its cluster, as on the page."""
+    if as_json:
+        print_json(path)
+        return
+    runs = path["status"] == UpgradePathStatus.RUNNING
+    cluster, sheet = client.get("clusters", path["cluster_id"], states=runs), Sheet(stdout())
+    if summary := runs and cluster.get("summary"):
+        sheet.headline(summary["state"], f"{summary['sentence']}.")
+    else:
+        sheet.headline(*_in_short(path, cluster["name"]))
+    rows = []
+    for number, hop in enumerate(path["hops"], 1):
+        state, words = _HOPS.get(hop["status"], ("trouble", "failed" if runs else "ended early"))
+        rows.append((sheet.mark(state), f"step {number}", _target(hop), words))
+    sheet.blank().table([""] * 4, rows, indent=2).blank()
+    if runs and path["waiting_for"]:
+        add_remedy(sheet, f"It waits for {path['waiting_for']}", indent=0)
+    sheet.print()
+
+
+def _in_short(path: Document, name: str) -> tuple[str, str]:
+    goal = _target(path["hops"][-1])
+    if path["status"] == UpgradePathStatus.SUCCESS:
+        return "ok", f"{name} has reached {goal}."
+    if path["status"] == UpgradePathStatus.RUNNING:
+        return "running", f"{name} is on its way to {goal}."
+    aborted = f"The upgrade path of {name} to {goal} is aborted"
+    if any(hop["status"] == TaskStatus.RUNNING for hop in path["hops"]):
+        return "running", f"{aborted}. Step {path['hop']} ends at its next safe point."
+    return "warn", f"{aborted}. No further step begins."
+
+
+def _target(hop: Document) -> str:
+    return release_name(hop["to"] or hop["image_id"])
