@@ -177,6 +177,14 @@ def check(shardlift, tmp_path: Path) -> Callable[[RestCluster], tuple[int, str, 
     return run
 
 
+def test_a_version_alone_is_one_of_the_engine_that_answers(shardlift) -> None:
+    with serving(RestCluster([Member(f"node-{number}") for number in range(3)])) as url:
+        _, out, err = shardlift("check", f"{url}/_stats", "--to", "3.4.x", "--json")
+        assert json.loads(out).get("target") == "opensearch:3.4.0", err
+        code, _, err = shardlift("check", url, "--to", "the new one")
+    assert (code, "is not a release" in err, "opensearch:3.4.0 or latest" in err) == (2, True, True)
+
+
 def test_two_masters_are_too_few_and_a_single_node_needs_a_downtime(check) -> None:
     refused = "books cannot go to OpenSearch 3.4.0 yet. Fix one thing first."
     for nodes, remedy in ((2, "Add 1 master-eligible node,"), (1, "Take a snapshot, stop the engine")):

@@ -94,6 +94,15 @@ async def test_a_file_from_windows_runs(tmp_path: Path) -> None:
     assert (await run(script_of(str(file)).decode())).output == "ready"
 
 
+@pytest.mark.parametrize("end", ["\r", "\r\n", "\r\r\n"])
+def test_a_script_gets_the_line_ends_of_its_hosts(tmp_path: Path, end: str) -> None:
+    file = tmp_path / "patch.sh"
+    file.write_bytes(f"#!/bin/sh{end}echo ready{end}".encode())
+    assert script_of(str(file)) == b"#!/bin/sh\necho ready\n"
+    file.write_bytes(b"#!/bin/sh\ntr -d '\r'\n")
+    assert script_of(str(file)) == file.read_bytes(), "this CR is meant"
+
+
 async def test_a_user_without_a_home_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", "/nonexistent")
     with pytest.raises(DriverError, match="the script cannot run on data-1") as caught:

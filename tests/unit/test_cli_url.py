@@ -111,7 +111,7 @@ def test_the_client_asks_a_busy_server_again():
 
 def test_the_error_names_a_server_that_does_not_answer():
     pauses = []
-    with pytest.raises(ShardliftError, match="does not answer") as raised:
+    with pytest.raises(ShardliftError, match=r"does not answer at 127\.0\.0\.1:1") as raised:
         client("http://127.0.0.1:1", pauses).get("clusters")
     assert raised.value.value == "http://127.0.0.1:1"
     assert "shardlift serve" in raised.value.remedy

@@ -105,6 +105,23 @@ def test_one_warning_names_the_setting_that_a_misspelled_variable_means(
     ]
 
 
+def test_a_line_with_export_causes_a_warning_without_its_value(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
+    file = tmp_path / "shardlift.env"
+    file.write_text("# export SHARDLIFT_HOST=::\nexport SHARDLIFT_PORT=8451\n")
+    monkeypatch.setattr("shardlift.config.settings.SYSTEM_SETTINGS", file)
+    monkeypatch.setattr("shardlift.config.settings.SYSTEM_HOME", tmp_path)
+    monkeypatch.setenv("SHARDLIFT_HOME", str(tmp_path))
+    assert load_settings().port == 8450
+    assert capsys.readouterr().err == (
+        f"warning: systemd and Shardlift ignore `export SHARDLIFT_PORT=...` in {file}; remove the word `export`\n"
+    )
+    file.write_bytes(b"SHARDLIFT_SITE=K\xf6ln\n")
+    with pytest.raises(UsageError, match="line 1 is not UTF-8"):
+        load_settings()
+
+
 def test_a_command_warns_before_it_asks_a_server(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import subprocess
+import asyncio
 from pathlib import Path
 
 import asyncssh
@@ -53,8 +53,29 @@ async def test_a_clean_file_is_read_where_it_is(tmp_path: Path) -> None:
 
 
 @pytest.mark.needs("ssh")
-def test_openssh_agrees(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "text",
+    [
+        PLAIN.replace("2222", "2222 # ours").replace(" 60", " 1m"),
+        "ConnectTimeout none\nServerAliveInterval none\nPubkeyAuthentication unbound\nPort ssh",
+        'PubkeyAuthentication=host-bound\nPort "http"',
+        "Host node-1,node-2\nUser ops",
+        "Host * !node-1,node-2\nUser ops",
+        "User DOMAIN\\ops",
+        "ProxyCommand = nc jump 22",
+        "Include {folder}/*.conf",
+    ],
+)
+async def test_openssh_agrees(tmp_path: Path, text: str) -> None:
+    for name in "mbzakc":
+        (tmp_path / f"{name}.conf").write_text(f"User {name}\n")
     file = tmp_path / "config"
-    file.write_text(PLAIN.replace("2222", "2222 # ours").replace(" 60", " 1m"))
-    said = subprocess.run(["ssh", "-G", "-F", file, "node-1"], capture_output=True, text=True, check=True).stdout
-    assert {"user ops", "port 2222", "serveraliveinterval 60"} <= set(said.splitlines())
+    file.write_text(text.format(folder=tmp_path) + "\n")
+    ssh = await asyncio.create_subprocess_exec("ssh", "-G", "-F", file, "node-1", stdout=asyncio.subprocess.PIPE)
+    said = dict(line.partition(" ")[::2] for line in (await ssh.communicate())[0].decode().splitlines())
+    ours = await asyncssh.SSHClientConnectionOptions.construct(
+        host="node-1", config=[for_asyncssh(str(file), tmp_path / "copies")], client_keys=None, known_hosts=None
+    )
+    assert (ours.username, str(ours.port)) == (said["user"], said["port"])
+    assert ours.config.get("ProxyCommand") == said.get("proxycommand")
+    assert str(ours.config.get("ServerAliveInterval", 0)) == said["serveraliveinterval"]

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import socket
+
 import pytest
 
+from shardlift.engine.access import unreachable
 from shardlift.model.values import WrongValueError
-from shardlift.model.values.addresses import cluster_urls, fingerprint
+from shardlift.model.values.addresses import address, cluster_urls, fingerprint, socket_address
 
 NODE = "https://node:9200"
 PAIRS = ["BE", "A1", "00", "7F"] * 8
@@ -81,3 +84,31 @@ def test_what_is_no_fingerprint(typed: str, problem: str) -> None:
     with pytest.raises(WrongValueError) as refused:
         fingerprint(typed)
     assert problem in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    ("url", "place"),
+    [("https://node/logs", "node:443"), ("http://ops:secret@node", "node:80"), ("http://[::1]:9200", "[::1]:9200")],
+)
+@pytest.mark.parametrize("cause", [ConnectionRefusedError, TimeoutError, socket.gaierror, ConnectionResetError])
+def test_an_error_shows_the_address_that_was_tried(url: str, place: str, cause: type[OSError]) -> None:
+    assert address(url) == place
+    message = unreachable(url, cause()).message
+    assert place in message
+    assert "secret" not in message
+
+
+def test_a_url_without_a_port_suggests_that_of_the_engines() -> None:
+    assert str(unreachable("https://node/logs", ConnectionRefusedError()).remedy).endswith("try https://node:9200/logs")
+
+
+@pytest.mark.parametrize(
+    ("typed", "read"),
+    [
+        *((f"{prefix}/run/lb.sock", "/run/lb.sock") for prefix in ("", "unix@", "unix://", "UNIX:")),
+        *((f"{prefix}lb:9999", "lb:9999") for prefix in ("", "ipv4@", "tcp://")),
+        ("unix:9999", "unix:9999"),
+    ],
+)
+def test_a_socket_as_haproxy_docker_and_socat_write_it(typed: str, read: str) -> None:
+    assert socket_address(typed) == read

@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from shardlift.cli.options.common import types_of, words_of
 from shardlift.config.home import home_named
+from shardlift.errors import UsageError
 from shardlift.model import EngineKind, InstanceType, Leftovers, OnBreach, Strategy
 from shardlift.model.values import Choice, listed
 from shardlift.model.values.names import near
@@ -64,6 +66,15 @@ def test_another_word_is_no_choice(typed: str) -> None:
 )
 def test_the_names_that_a_person_may_have_meant(typed: str, meant: list[str]) -> None:
     assert near(typed, ["books", "log-eu", "log-us", "shop-ess-esn-2-1", "shop-ess-esn-21-1"]) == meant
+
+
+def test_node_types_have_the_names_of_css_and_of_both_engines() -> None:
+    assert types_of("Data, cluster_manager,coordinating,ESS_COLD") == "ess,ess-master,ess-client,ess-cold"
+
+
+def test_a_command_with_an_open_quote_is_refused() -> None:
+    with pytest.raises(UsageError, match="cannot be split"):
+        words_of("run 'now", "--host-command")
 
 
 def test_paths_begin_with_the_folder_of_the_user(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -33,5 +33,13 @@ def variables(content: bytes) -> Mapping[str, str]:
     return found
 
 
+def exported(content: bytes) -> list[str]:
+    """Return the variables that are written with `export`. Neither systemd nor `variables` sees them."""
+    names = (
+        (entry["name"] or "").split() for entry in _ENTRY.finditer(text_of(content, "#")) if entry["plain"] is not None
+    )
+    return [words[-1] for words in names if words[:-1] == ["export"] and _NAME.fullmatch(words[-1])]
+
+
 def _unquoted(part: str) -> str:
     return part[1:-1] if part[0] == "'" else _IN_QUOTES.sub(r"\1", part[1:-1])

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 from pydantic import Field, ValidationError, ValidationInfo, field_validator, model_validator
 from pydantic_settings import BaseSettings, SettingsConfigDict
 
-from shardlift.config.environment_file import variables
+from shardlift.config.environment_file import exported, variables
 from shardlift.config.home import SYSTEM_HOME, SYSTEM_SETTINGS, default_home, home_named, warn
 from shardlift.config.reading import content_of
 from shardlift.errors import UsageError
@@ -378,13 +378,25 @@ def warn_of_unknown(names: Iterable[str]) -> None:
             warn(f"there is no setting {name}; {hint}")
 
 
+def _of_service() -> Mapping[str, str]:
+    content = content_of(SYSTEM_SETTINGS, "file")
+    try:
+        for name in exported(content):
+            warn(f"systemd and Shardlift ignore `export {name}=...` in {SYSTEM_SETTINGS}; remove the word `export`")
+        return variables(content)
+    except ValueError as error:
+        raise UsageError(
+            f"{SYSTEM_SETTINGS} cannot be read: {error}", field="file", remedy="save the file as UTF-8"
+        ) from None
+
+
 def load_settings(**overrides: object) -> Settings:
     """Read the environment; `overrides` win. Raises UsageError that names the variable and its value.
 
     In the home of the service, the settings of the service apply too.
     """
     of_service = "home" not in overrides and Path(os.environ.get("SHARDLIFT_HOME") or default_home()) == SYSTEM_HOME
-    in_file = variables(content_of(SYSTEM_SETTINGS, "file")) if of_service and SYSTEM_SETTINGS.exists() else {}
+    in_file = _of_service() if of_service and SYSTEM_SETTINGS.exists() else {}
     warn_of_unknown((*os.environ, *in_file))
     given: dict[str, object] = {
         name.removeprefix("SHARDLIFT_").lower(): value

@@ -17,6 +17,7 @@ from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, Fault, FaultKind
 from shardlift.server.backends import Backends
 from shardlift.service.service import Service
+from shardlift.service.tasks.chosen_nodes import one_node
 from shardlift.simulator import faults
 from shardlift.simulator.clusters import SimulatedCluster, SimulatedClusters
 
@@ -184,12 +185,6 @@ def _check(request: FaultRequest) -> None:
 
 
 def _node_name(cluster: Cluster, ref: str) -> str:
+    """A fault harms no real node, so a position counts whatever the numbers in the names are."""
     positions = {str(position): node for position, node in enumerate(cluster.nodes, 1)}
-    if node := cluster.find(ref) or positions.get(ref):
-        return node.name
-    raise UsageError(
-        f"{cluster.name} has no node {ref!r}",
-        field="node",
-        value=ref,
-        remedy=f"use a name, an id, or a position from 1 to {len(cluster.nodes)}",
-    )
+    return (cluster.find(ref) or positions.get(ref) or one_node(cluster, ref, "node", UsageError)).name

@@ -14,6 +14,7 @@ from shardlift.engine.calls import Call, CallError
 from shardlift.engine.transport import TooLargeError, Transport, redirects, remedy_for
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.model import Access
+from shardlift.model.values.addresses import address, with_port
 from shardlift.system.pem import pem_of, present
 from shardlift.system.tls import default_context
 
@@ -92,7 +93,7 @@ def _certificate(url: str, fingerprint: str) -> str:
     digests = [hashlib.sha256(certificate).hexdigest() for certificate in chain]
     if fingerprint not in digests:
         raise UsageError(
-            f"no certificate of {url} has this fingerprint",
+            f"no certificate of {with_port(url)} has this fingerprint",
             field="--fingerprint",
             value=fingerprint,
             remedy=f"the server's own certificate has {digests[0]}; compare it on the node, and give it if it is right",
@@ -105,10 +106,9 @@ def served_chain(url: str) -> list[bytes]:
     parts = urlsplit(url)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    address = (parts.hostname or "", parts.port or 443)
     try:
         with (
-            socket.create_connection(address, _CONNECT_S) as plain,
+            socket.create_connection((parts.hostname or "", parts.port or 443), _CONNECT_S) as plain,
             context.wrap_socket(plain, server_hostname=parts.hostname) as secure,
         ):
             # Public since Python 3.13; the object below has had it since 3.10.
@@ -120,28 +120,41 @@ def served_chain(url: str) -> list[bytes]:
 
 def unreachable(url: str, error: BaseException) -> UsageError:
     """Return the error that explains why nothing could be read at this URL, with the remedy."""
-    parts = urlsplit(url)
+    parts, place, tried = urlsplit(url), address(url), with_port(url)
     if isinstance(error, ssl.SSLCertVerificationError):
         return _untrusted(url, error)
     if isinstance(error, ssl.SSLError):
-        reason = f"{url} does not speak HTTPS: {_reason(error)}"
+        reason = f"{tried} does not speak HTTPS: {_reason(error)}"
         remedy = f"try http://{parts.netloc}{parts.path}"
     elif isinstance(error, socket.gaierror):
-        reason, remedy = f"there is no host {parts.hostname!r}", "check the name, or give the address of a node"
+        reason, remedy = (
+            f"there is no host {parts.hostname!r}, so Shardlift cannot reach {place}",
+            "check the name, or give the address of a node",
+        )
     elif isinstance(error, ConnectionRefusedError):
-        reason = f"nothing listens at {parts.netloc}"
+        reason = f"nothing listens at {place}"
         remedy = "check the port (usually 9200), and `network.host` in the node's configuration"
     elif isinstance(error, TimeoutError):
-        reason = f"{parts.netloc} does not answer within {_CONNECT_S:.0f} s"
+        reason = f"{place} does not answer within {_CONNECT_S:.0f} s"
         remedy = "check that this machine may connect there: firewalls often drop the packets"
     elif isinstance(error, TooLargeError):
-        reason, remedy = f"{url} sent an answer without an end", "check that it is the URL of a node"
+        reason, remedy = f"{tried} sent an answer without an end", "check that it is the URL of a node"
     elif parts.scheme == "http":
-        reason = f"{url} closed the connection: {_reason(error)}"
+        reason = f"{tried} closed the connection: {_reason(error)}"
         remedy = f"if the cluster uses TLS, give https://{parts.netloc}{parts.path}"
     else:
-        reason, remedy = f"{url} closed the connection: {_reason(error)}", "check the URL, and the node's log"
-    return UsageError(reason, field="URL", value=url, remedy=remedy)
+        reason, remedy = f"{tried} closed the connection: {_reason(error)}", "check the URL, and the node's log"
+    hint = _usual_port(url) if isinstance(error, ConnectionRefusedError | TimeoutError) else ""
+    return UsageError(reason, field="URL", value=url, remedy=hint or remedy)
+
+
+def _usual_port(url: str) -> str:
+    """Return the remedy for a URL without a port, else an empty text."""
+    parts = urlsplit(url)
+    if parts.port:
+        return ""
+    usual = parts._replace(netloc=f"{address(url).rpartition(':')[0]}:9200").geturl()
+    return f"the URL has no port, and nodes usually listen on 9200: try {usual}"
 
 
 async def cluster_name(transport: Transport) -> str:
@@ -176,7 +189,7 @@ def _cause(error: object) -> BaseException:
 
 def _no_engine(url: str) -> UsageError:
     return UsageError(
-        f"something answers at {url}, but it is neither Elasticsearch nor OpenSearch",
+        f"something answers at {with_port(url)}, but it is neither Elasticsearch nor OpenSearch",
         field="URL",
         value=url,
         remedy="give the URL of the REST API (usually port 9200, not that of Kibana or Dashboards), with the path that "
@@ -186,7 +199,7 @@ def _no_engine(url: str) -> UsageError:
 
 def _unavailable(url: str, status: int) -> UsageError:
     return UsageError(
-        f"{url} answers {status}: a proxy there reaches no node, or a node there has not finished its start",
+        f"{with_port(url)} answers {status}: a proxy there reaches no node, or a node there has not finished its start",
         field="URL",
         value=url,
         remedy="give the URL of a node that runs, or try again once the nodes have started",
@@ -206,7 +219,7 @@ def _untrusted(url: str, error: ssl.SSLCertVerificationError) -> UsageError:
         case _:
             reason = f"comes from an authority that this machine does not know ({error.verify_message})"
             remedy = "give its certificate with --ca FILE (Elasticsearch: config/certs/http_ca.crt), or --fingerprint"
-    return UsageError(f"the certificate of {url} {reason}", field="URL", value=url, remedy=remedy)
+    return UsageError(f"the certificate of {with_port(url)} {reason}", field="URL", value=url, remedy=remedy)
 
 
 def _reason(error: BaseException) -> str:

@@ -130,6 +130,9 @@ def _as_people_write(table: Mapping[str, object], file: str) -> dict[str, object
                 remedy=f"did you mean `{near[0]}`?" if near else f"the fields are {', '.join(Image.__slots__)}",
             )
         known[usual] = known.pop(name)
+    for name in ("priority", "size_bytes", "java_min", "java_max"):
+        if isinstance(text := known.get(name), str) and re.fullmatch(r"[0-9]{1,18}", text.strip()):
+            known[name] = int(text)
     if isinstance(known.get("engine"), str):
         known["engine"] = str(known["engine"]).strip().lower()
     if isinstance(known.get("sha256"), str):  # sha256sum writes the name of the file behind it

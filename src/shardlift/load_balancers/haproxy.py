@@ -150,7 +150,7 @@ class Haproxy:
             answer = await _all_of(reader)
         except OSError as error:
             raise HookError(
-                f"HAProxy closed the connection: {error.strerror or type(error).__name__}",
+                f"HAProxy closed the connection at {self._socket}: {error.strerror or type(error).__name__}",
                 remedy="check that HAProxy runs, then retry",
             ) from None
         finally:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import ssl
 from typing import Any
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote
 
 import httpx
 
 from shardlift.errors import HookError
 from shardlift.load_balancers.protocol import WithoutStatus
 from shardlift.model import Node, TrafficAction, TrafficHook, filled, values_of
+from shardlift.model.values.addresses import address
 
 
 class HttpHook(WithoutStatus):
@@ -33,6 +34,7 @@ class HttpHook(WithoutStatus):
         values = values_of(node, action)
         url = filled(hook.url, values, lambda value: quote(value, safe=""))
         failed = f"the traffic hook {hook.target} did not {action} {node.name}"
+        place = address(url)
         options: dict[str, Any] = {
             "trust_env": False,
             "follow_redirects": False,
@@ -49,12 +51,12 @@ class HttpHook(WithoutStatus):
                 status = answer.status_code
         except (TimeoutError, httpx.TimeoutException):
             raise HookError(
-                f"{failed}: no answer within {hook.timeout_s:g} s", remedy="check that it works, then retry"
+                f"{failed}: no answer within {hook.timeout_s:g} s", remedy=f"check that {place} works, then retry"
             ) from None
         except (httpx.HTTPError, httpx.InvalidURL, OSError) as error:
             raise HookError(
                 f"{failed}: Shardlift cannot reach it ({type(error).__name__})",
-                remedy=f"check that {urlsplit(hook.url).hostname} answers this machine, then retry",
+                remedy=f"check that {place} answers this machine, then retry",
             ) from None
         if not httpx.codes.is_success(status):
             more = ", but Shardlift follows no redirects" if httpx.codes.is_redirect(status) else ""

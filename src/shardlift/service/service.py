@@ -50,6 +50,7 @@ from shardlift.model.requests import (
     UpgradeRequest,
     upgrade_intent,
 )
+from shardlift.model.values.names import did_you_mean
 from shardlift.planning.advice.runbook import Action, runbook
 from shardlift.service.clusters.adoption import Adopted, Adoption
 from shardlift.service.clusters.creation import ClusterMaker, validate
@@ -182,12 +183,12 @@ class Service:
     @needs(Right.MANAGE_PROJECTS)
     async def project_id(self, ref: str) -> str:
         """Return the id of a project, given by id or name. Raises NotFoundError."""
-        for project in await self.projects():
-            if ref in {project.id, project.name}:
-                return project.id
-        raise NotFoundError(
-            f"no project {ref!r}", field="project", value=ref, remedy="`shardlift project list` shows them"
-        )
+        projects = await self.projects()
+        found = [one for one in projects if ref in {one.id, one.name}]
+        if found := found or [one for one in projects if one.id == ref.lower()]:
+            return found[0].id
+        remedy = f"{did_you_mean(ref, [one.name for one in projects])}`shardlift project list` shows them"
+        raise NotFoundError(f"no project {ref!r}", field="project", value=ref, remedy=remedy)
 
     # images
 

@@ -25,7 +25,8 @@ from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.protocol import Provisioner, able
 from shardlift.model import FREQUENCIES, Cluster, Snapshot, SnapshotSeen, SnapshotSettings, SnapshotState, parse_period
 from shardlift.model.backups import REPOSITORY, Mount, own_repository
-from shardlift.model.values import listed
+from shardlift.model.values import listed, spelled
+from shardlift.model.values.names import did_you_mean
 from shardlift.store.leases import Held, Lease
 from shardlift.store.snapshots import AutomaticSnapshots, Note, SnapshotStore
 from shardlift.store.store import Store, require_free
@@ -116,13 +117,16 @@ class Snapshots:
         """
         note("snapshot.delete", project_id=cluster.project_id, cluster_id=cluster.id)
         async with self._acting(cluster) as engine:
-            found = [one for one in await self._list(cluster, engine, ()) if ref in {one.id, one.seen.name}]
+            known = await self._list(cluster, engine, ())
+            found = [one for one in known if ref in {one.id, one.seen.name}]
+            found = found or [one for one in known if one.id == spelled(ref)]
             if not found:
+                hint = did_you_mean(ref, [one.seen.name for one in known])
                 raise NotFoundError(
                     f"cluster {cluster.name} has no snapshot {ref!r}",
                     field="snapshot",
                     value=ref,
-                    remedy=f"`{command('shardlift snapshot list {}', cluster.name)}` shows them",
+                    remedy=f"{hint}`{command('shardlift snapshot list {}', cluster.name)}` shows them",
                 )
             note("snapshot.delete", subject=found[0].seen.name)
             await _delete(cluster, engine, found[:1])

@@ -18,7 +18,7 @@ from shardlift.cli.display.operations import finished
 from shardlift.cli.display.output import AsJson, print_fields, print_json, print_table, say
 from shardlift.cli.display.questions import at_terminal, confirm_name
 from shardlift.cli.display.summary import print_summary
-from shardlift.cli.options.common import ROLES, ClusterRef
+from shardlift.cli.options.common import ROLES, ClusterRef, types_of
 from shardlift.cli.options.simulation import Data, Indices, Replicas, Speed, simulation_of
 from shardlift.errors import BusyError, NotFoundError, ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
@@ -177,14 +177,15 @@ def counts_of(text: str) -> dict[InstanceType, int]:
     counts: dict[InstanceType, int] = {}
     for part in listed(text) or ("",):
         role, _, number = (word.strip().lower() for word in part.partition("="))
-        if role not in ROLES or not number.isdecimal() or ROLES[role] in counts:
+        kind = types_of(role)
+        if kind not in ROLES.values() or not number.isdecimal() or kind in counts:
             raise UsageError(
                 f"{part!r} is not a role with a number, or the role is there twice",
                 field="--roles",
                 value=text,
                 remedy=f"give each role once, such as data=3,master=3; the roles are {', '.join(ROLES)}",
             )
-        counts[InstanceType(ROLES[role])] = int(number)
+        counts[InstanceType(kind)] = int(number)
     return counts
 
 

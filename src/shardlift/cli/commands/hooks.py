@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Mapping
 from typing import Annotated
 
@@ -11,7 +10,7 @@ import typer
 from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import client_of
 from shardlift.cli.display.output import AsJson, print_fields, print_json, say
-from shardlift.cli.options.common import ClusterRef
+from shardlift.cli.options.common import ClusterRef, types_of, words_of
 from shardlift.config.reading import content_of, text_of
 from shardlift.errors import UsageError
 from shardlift.model import USUAL_TYPES, HookKind, InstanceType, Leftovers
@@ -69,7 +68,7 @@ def hook(
             "timeout_s": timeout,
             "in_flight_timeout_s": in_flight_timeout,
             "leftovers": leftovers,
-            "command": _words(command or ""),
+            "command": words_of(command or "", "--command"),
             "url": "".join(_secret("--url", [url] if url else [])),
             "method": method.upper(),
             "headers": _secret("--header", header or []),
@@ -120,18 +119,6 @@ def _belongs(name: str, value: list[str] | None, to: str, given: str | None) -> 
         raise UsageError(f"{name} needs {to}", field=name, remedy="give both options, or neither")
 
 
-def _words(command: str) -> tuple[str, ...]:
-    try:
-        return tuple(shlex.split(command))
-    except ValueError as error:
-        raise UsageError(
-            f"the command cannot be split into words: {error}",
-            field="--command",
-            value=command,
-            remedy="check its quotes",
-        ) from None
-
-
 def _secret(option: str, given: list[str]) -> list[str]:
     """Return the values with those of @FILE read, one a line. Warn about those that the process list shows."""
     values: list[str] = []
@@ -167,7 +154,7 @@ def _lines(option: str, name: str) -> list[str]:
 
 def _types(text: str) -> tuple[InstanceType, ...]:
     try:
-        return tuple(dict.fromkeys(InstanceType(one) for one in listed(text) or ("",)))
+        return tuple(dict.fromkeys(InstanceType(one) for one in listed(types_of(text)) or ("",)))
     except ValueError:
         known = ", ".join(InstanceType)
         raise UsageError(

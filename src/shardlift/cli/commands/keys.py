@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Annotated
 
 import typer
@@ -10,6 +11,9 @@ from shardlift.cli.commands.clusters import Project
 from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import client_of, session_of, stored_credentials
 from shardlift.cli.display.output import AsJson, answer, print_fields, print_json, print_table, say
+from shardlift.errors import wrong_value
+from shardlift.model.values import WrongValueError
+from shardlift.model.values.numbers import lifetime
 from shardlift.text.readable import duration, moment
 
 app = typer.Typer(no_args_is_help=True)
@@ -58,17 +62,24 @@ def rotate(
     context: typer.Context,
     ak: Ak,
     overlap_s: Annotated[
-        int, typer.Option(help="Seconds for which the old secret and token stay valid. 0 ends them now.")
-    ] = _DAY_S,
+        str,
+        typer.Option(
+            metavar="TIME", help="For how long the old secret and token stay valid, such as 2h. 0 ends them now."
+        ),
+    ] = str(_DAY_S),
     project: Project = None,
     as_json: AsJson = False,
 ) -> None:
     """Give a key a new secret and token, and show them once. Only the previous ones stay valid for a while."""
-    made = client_of(context).post("keys", ak, "rotate", body={"overlap_s": overlap_s}, project=project)
+    try:
+        kept_s = math.ceil(lifetime(overlap_s))
+    except WrongValueError as error:
+        raise wrong_value(error, "--overlap-s", overlap_s) from None
+    made = client_of(context).post("keys", ak, "rotate", body={"overlap_s": kept_s}, project=project)
     print_made(context, made, as_json=as_json)
     say(
-        f"the old secret and token stay valid for {duration(overlap_s)}"
-        if overlap_s
+        f"the old secret and token stay valid for {duration(kept_s)}"
+        if kept_s
         else "the old secret and token are no longer valid"
     )
 

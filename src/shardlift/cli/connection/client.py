@@ -201,18 +201,22 @@ class Server:
         return answer.result()
 
     def _silent(self, why: object) -> ShardliftError:
+        from shardlift.model.values.addresses import address  # noqa: PLC0415 - as above
+
+        place = address(self.name)
         if isinstance(why, ssl.SSLCertVerificationError):
             return UsageError(
-                f"this machine does not trust the server's certificate: {why.verify_message}",
+                f"this machine does not trust the server's certificate at {place}: {why.verify_message}",
                 field="--url",
                 value=self.name,
                 remedy="set SHARDLIFT_TLS_CA_FILE to the certificate of the authority that signed it",
             )
         return TryAgainError(
-            f"the server does not answer: {why}",
+            f"the server does not answer at {place}: {why}",
             field="--url",
             value=self.name,
-            remedy="check the URL, and that `shardlift serve` runs there",
+            remedy="check the URL, and that `shardlift serve` runs there"
+            + ("" if urlsplit(self.name).port else "; the URL has no port, and Shardlift usually listens on 8450"),
         )
 
 

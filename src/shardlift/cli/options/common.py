@@ -20,6 +20,7 @@ from shardlift.model.values import WrongValueError, listed, spelled
 from shardlift.model.values.gates import GATE_NAMES, gate_limit, gate_pairs
 
 ROLES = {"data": "ess", "cold": "ess-cold", "client": "ess-client", "master": "ess-master"}
+_OTHER_ROLES = {"cluster-manager": "master", "manager": "master", "coordinating": "client", "data-cold": "cold"}
 ClusterRef = Annotated[str, typer.Argument(help="Name or id of the cluster.", autocompletion=cluster_names)]
 Gate = Annotated[
     list[str] | None,
@@ -61,13 +62,23 @@ def policy_body(
         "gates": gates_of(gate) if gate else None,
         "windows": windows_of(window),
         "by_hand": by_hand,
-        "host_command": shlex.split(host_command or ""),
+        "host_command": words_of(host_command or "", "--host-command"),
     }
 
 
+def words_of(command: str, option: str) -> list[str]:
+    """Return a program and its arguments. Raises UsageError."""
+    try:
+        return shlex.split(command)
+    except ValueError as error:
+        raise UsageError(
+            f"the command cannot be split into words: {error}", field=option, value=command, remedy="check its quotes"
+        ) from None
+
+
 def types_of(text: str) -> str:
-    """Return node types in the words of CSS. People also say `data` or `master`. The server checks them."""
-    return ",".join(ROLES.get(word, word) for word in map(spelled, listed(text)))
+    """Return node types in the words of CSS. People also say `data` or `cluster_manager`. The server checks them."""
+    return ",".join(ROLES.get(_OTHER_ROLES.get(word, word), word) for word in map(spelled, listed(text)))
 
 
 def gates_of(words: Sequence[str]) -> dict[str, str]:

@@ -39,10 +39,10 @@ tail -c 2000 "$1/output" 2>/dev/null
 
 
 def script_of(file: str) -> bytes:
-    """Return a script as the hosts need it: without the marks and line ends of Windows. Raises UsageError."""
+    """Return a script as the hosts need it: with LF as its line end, and no byte order mark. Raises UsageError."""
     content = content_of(file, "script")
     try:
-        text = text_of(content, "#").replace("\r\n", "\n")
+        text = _with_newlines(text_of(content, "#"))
     except ValueError as error:
         text, cause = "", str(error)
     else:
@@ -55,6 +55,14 @@ def script_of(file: str) -> bytes:
             remedy="name a text file, whose first line can name its interpreter, such as #!/bin/bash",
         )
     return text.encode()
+
+
+def _with_newlines(text: str) -> str:
+    """A single CR is a line end only if the first line ends with one. Elsewhere the script may mean to print it."""
+    first = text.partition("\n")[0].rstrip("\r")
+    *lines, last = text.split("\n")
+    plain = "\n".join([*(line.rstrip("\r") for line in lines), last])
+    return plain.replace("\r", "\n") if "\r" in first or not lines else plain
 
 
 async def run_script(

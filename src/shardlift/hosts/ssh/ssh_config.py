@@ -1,19 +1,23 @@
 """Let asyncssh read each SSH configuration that OpenSSH reads.
 
-asyncssh refuses a comment behind a value, a time such as 1m, and other encodings than the system's.
+asyncssh refuses a comment behind a value, a time such as 1m, the name of a port, and other encodings than the system's.
+It gives another meaning to a comma in `Host`, a backslash, `ProxyCommand=` and the order of included files.
 """
 
 from __future__ import annotations
 
 import re
 import shlex
+import socket
+from contextlib import suppress
 from glob import glob
 from pathlib import Path
 
 from shardlift.config.reading import text_of
 
 _WORD = re.compile(r"""(?:"(?:\\.|[^"\\])*"|'[^']*'|\\.|[^\s"'\\])+""")
-_KEYWORD = re.compile(r"""\s*"?(\w+)""")
+_KEYWORD = re.compile(r"""\s*"?(\w+)"?\s*=?\s*""")
+_BACKSLASH = re.compile(r"""\\([\\"' ])?""")
 _WHOLE_LINE = {"proxycommand", "remotecommand", "localcommand", "knownhostscommand"}
 _TIMES = {"connecttimeout", "serveraliveinterval"}
 _TIME = re.compile(r"(?<![\w.])((?:\d+[smhdw]?)+)(?=\"?\s*$)", re.IGNORECASE)
@@ -39,19 +43,37 @@ def for_asyncssh(file: str, folder: Path, depth: int = 0) -> str:
 
 
 def _plain(line: str, folder: Path, depth: int) -> str:
-    """Return the line without its comment, and with times in seconds. The number of lines stays, for error messages."""
+    """Return the line in words that asyncssh reads as OpenSSH does. The number of lines stays, for error messages."""
     found = _KEYWORD.match(line)
-    keyword = found[1].lower() if found else ""
-    if keyword in _WHOLE_LINE:
+    if found is None:
         return line
+    keyword = found[1].lower()
+    if keyword in _WHOLE_LINE:
+        return f"{found[1]} {line[found.end() :]}" if "=" in found[0] else line
     comment = next((word.start() for word in _WORD.finditer(line) if word[0].startswith("#")), None)
     if comment is not None:
         line = line[:comment].rstrip()
-    if keyword in _TIMES:
-        return _TIME.sub(lambda time: str(_seconds(time[1])), line)
     if keyword == "include" and depth < _DEPTH_MAX:
         return _included(line, folder, depth)
-    return line
+    value = _value(keyword, line[found.end() :])
+    return "" if value is None else line[: found.end()] + value
+
+
+def _value(keyword: str, text: str) -> str | None:
+    """Return the value for asyncssh, or None if it means that nothing is set."""
+    word = text.strip().strip('"')
+    if keyword in _TIMES:
+        return None if word == "none" else _TIME.sub(lambda time: str(_seconds(time[1])), text)
+    if keyword == "host":  # only spaces separate patterns, and no host has a comma or a semicolon
+        return text.replace(",", ";")
+    if keyword == "pubkeyauthentication" and word.lower() in {"unbound", "host-bound"}:
+        return "yes"
+    if keyword == "port" and not word.isdecimal():
+        with suppress(OSError):
+            return str(socket.getservbyname(word, "tcp"))
+    if keyword == "user" and not {*text} & {'"', "'"}:  # DOMAIN\ops
+        return _BACKSLASH.sub(lambda one: one[0] if one[1] else "\\\\", text)
+    return text
 
 
 def _seconds(time: str) -> int:
@@ -60,8 +82,8 @@ def _seconds(time: str) -> int:
 
 
 def _included(line: str, folder: Path, depth: int) -> str:
-    """Return the line, with copies instead of the files that need one."""
+    """Return the line, with the files in their order, and with copies instead of those that need one."""
     places = [Path("~/.ssh").expanduser() / Path(pattern).expanduser() for pattern in shlex.split(line)[1:]]
     files = [file for place in places for file in sorted(glob(str(place))) if Path(file).is_file()]  # noqa: PTH207  (the pattern is a whole path)
     readable = [for_asyncssh(file, folder, depth + 1) for file in files]
-    return line if readable == files else f"Include {shlex.join(readable)}"
+    return line if readable == files and not files[1:] else f"Include {shlex.join(readable)}"

@@ -32,7 +32,7 @@ _CONNECT_S = 15.0
 # A host that loses its power is noticed after 8 s.
 _ALIVE_EVERY_S, _ALIVE_MISSED_MAX = 2, 3
 
-_JUMP = re.compile(r"(?:(?P<user>.+)@)?\[?(?P<host>[^]@]+?)\]?(?::(?P<port>\d+))?")
+_JUMP = re.compile(r"(?:ssh://)?(?:(?P<user>.+)@)?\[?(?P<host>[^]@]+?)\]?(?::(?P<port>\d+))?")
 _USER_FILES, _GLOBAL_FILES = ("~/.ssh/known_hosts",), ("/etc/ssh/ssh_known_hosts",)
 _KEY_TYPES = (
     *("ssh-ed25519", "ecdsa-sha2-nistp256", "ecdsa-sha2-nistp384", "ecdsa-sha2-nistp521"),
@@ -127,18 +127,20 @@ class Connections:
 
     async def _open_with(self, to: Destination, folder: str) -> asyncssh.SSHClientConnection:
         """Open the connection. `folder` is for copies of files that asyncssh would refuse."""
+        at = ""
         try:
             setup = await self._setup(to, Path(folder))
+            at = setup.place
             tunnel = await self._connection(setup.jump) if setup.jump else None
             async with asyncio.timeout(_CONNECT_S):
                 return await setup.connect(tunnel)
         except asyncssh.Error as error:
-            raise _unreachable(to, error.reason) from None
+            raise _unreachable(to, error.reason, at) from None
         except TimeoutError:
-            raise _unreachable(to, f"it did not answer within {_CONNECT_S:g} s") from None
+            raise _unreachable(to, f"it did not answer within {_CONNECT_S:g} s", at) from None
         except (OSError, ValueError) as error:
             if isinstance(error, OSError) and error.filename is None:
-                raise _unreachable(to, _reason(error)) from None
+                raise _unreachable(to, _reason(error), at) from None
             raise DriverError(
                 f"Shardlift cannot use the SSH configuration for {to.host}: {str(error).replace(folder, '')}",
                 remedy="correct the file that SHARDLIFT_SSH_CONFIG names, by default ~/.ssh/config, then retry",
@@ -288,6 +290,12 @@ class _Setup:
     def jump(self) -> Destination | None:
         return self.to.jump or _jump_of(self.to, self.found.tunnel)
 
+    @property
+    def place(self) -> str:
+        """Where the configuration leads, for an error: ` at 10.0.0.7:2222`."""
+        host = f"[{self.found.host}]" if ":" in self.found.host else self.found.host
+        return f" at {host}:{self.found.port}" + (f" through {self.jump.host}" if self.jump else "")
+
     async def connect(self, tunnel: asyncssh.SSHClientConnection | None) -> asyncssh.SSHClientConnection:
         said = self.found.config.get
         files: tuple[str, ...] = tuple(said("IdentityFile") or ())  # type: ignore[arg-type]
@@ -416,8 +424,8 @@ def _lost(to: Destination, why: str) -> HostUnreachableError:
     )
 
 
-def _unreachable(to: Destination, why: str) -> HostUnreachableError:
+def _unreachable(to: Destination, why: str, at: str = "") -> HostUnreachableError:
     return HostUnreachableError(
-        f"Shardlift cannot reach {to.host} over SSH: {why}",
+        f"Shardlift cannot reach {to.host} over SSH{at}: {why}",
         remedy=f"check that {to.host} runs and that a firewall lets SSH through, then retry",
     )

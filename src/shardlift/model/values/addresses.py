@@ -1,4 +1,4 @@
-"""URLs of clusters and servers, and fingerprints of certificates."""
+"""URLs of clusters and servers, sockets, and fingerprints of certificates."""
 
 from __future__ import annotations
 
@@ -17,6 +17,8 @@ _CALL = re.compile(
     r"|recovery|refresh|reindex|remote|resolve|search|security|segments|settings|shard_stores|slm|snapshot|sql|ssl"
     r"|stats|tasks|template|transform|upgrade|watcher|xpack)\b"
 )
+_PORTS = {"http": 80, "https": 443}
+_FAMILY = re.compile(r"(?:unix|ipv4|ipv6|tcp[46]?)(?:@|://)|unix:(?=/)", re.IGNORECASE)
 _HOST = re.compile(r"[\w.:%-]+")
 
 
@@ -42,7 +44,10 @@ def web_url(text: str) -> str:
     url = tidy(text)
     shown, example = ("this URL", "https://node-1:9200") if "@" in url else (repr(url), f"https://{url}")
     if url and "://" not in url:
-        raise WrongValueError(f"{shown} does not begin with https:// or http://", f"write it as {example}")
+        raise WrongValueError(
+            f"{shown} does not begin with https:// or http://",
+            f"write it as {example} or {example.replace('https', 'http', 1)}",
+        )
     scheme, _, rest = url.partition("://")
     try:
         parts = urlsplit(url)
@@ -52,6 +57,28 @@ def web_url(text: str) -> str:
     if not usable:
         raise WrongValueError(f"{shown} is not a URL", "write it as https://node-1:9200")
     return f"{scheme.lower()}://{rest.rstrip('/')}"
+
+
+def address(url: str) -> str:
+    """Return where a URL leads, for an error: `node-1:443`. It has the port also if the URL has none, and no login."""
+    try:
+        parts = urlsplit(url)
+        host, port = parts.hostname or "", parts.port or _PORTS.get(parts.scheme)
+    except ValueError:
+        raise WrongValueError("this is not a URL", "write it as https://node-1:9200") from None
+    return (f"[{host}]" if ":" in host else host) + (f":{port}" if port else "")
+
+
+def with_port(url: str) -> str:
+    """Return the URL with the port that it leads to, and without a login."""
+    place = address(url)
+    return urlsplit(url)._replace(netloc=place).geturl()
+
+
+def socket_address(text: str) -> str:
+    """Return a path or HOST:PORT, without the prefix of HAProxy, Docker or socat: `ipv4@`, `unix://`, `unix:`."""
+    plain = tidy(text)
+    return plain[found.end() :] if (found := _FAMILY.match(plain)) else plain
 
 
 def fingerprint(text: str) -> str:

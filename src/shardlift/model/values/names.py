@@ -44,5 +44,19 @@ def did_you_mean(typed: str, names: Sequence[str]) -> str:
     return f"did you mean {' or '.join(found)}? " if found else ""
 
 
+def fits(name: str, pattern: str) -> bool:
+    """Return whether the name fits a pattern in which `*` stands for any text, as in the engines' node filters."""
+    first, *parts = pattern.split("*")
+    if not parts or len(name) < len(first) + len(parts[-1]):
+        return name == pattern
+    at, end = len(first), len(name) - len(parts[-1])
+    for part in filter(None, parts[:-1]):
+        at = name.find(part, at, end)
+        if at < 0:
+            return False
+        at += len(part)
+    return name.startswith(first) and name.endswith(parts[-1])
+
+
 def _words(name: str) -> str:
     return f"-{re.sub(r'[ .:/]', '-', name)}-"

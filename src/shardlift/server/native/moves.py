@@ -60,7 +60,9 @@ class RestartBody(BaseModel):
     """The nodes to restart; without a body, all of them."""
 
     model_config = ConfigDict(extra="forbid")
-    by: Literal["role", "node", "az"] = Field(default="role", description="What `value` names")
+    by: Annotated[Literal["role", "node", "az"], BeforeValidator(spelled)] = Field(
+        default="role", description="What `value` names"
+    )
     value: str = Field(
         default="all", min_length=1, max_length=8192, description="Types, names or ids, or zones, joined by commas"
     )

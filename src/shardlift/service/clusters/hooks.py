@@ -13,6 +13,7 @@ from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
 from shardlift.execution.backend import Backend
 from shardlift.model import PLACEHOLDERS, Cluster, HookKind, TrafficHook
+from shardlift.model.values.addresses import socket_address
 from shardlift.store.hooks import HookStore
 from shardlift.store.store import Store
 
@@ -145,6 +146,7 @@ def _http(hook: TrafficHook) -> TrafficHook:
 
 
 def _haproxy(hook: TrafficHook) -> TrafficHook:
+    hook = replace(hook, socket=socket_address(hook.socket))
     host, _, port = hook.socket.rpartition(":")
     tcp = bool(host) and port.isascii() and port.isdecimal() and 0 < int(port[:6]) <= _PORT_MAX
     if not (hook.socket.startswith("/") or tcp) or len(hook.socket) > _TEXT_MAX or not hook.socket.isprintable():

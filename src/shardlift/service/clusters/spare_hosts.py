@@ -11,11 +11,13 @@ from shardlift.errors import NotFoundError, UsageError
 from shardlift.execution.backend import Backend
 from shardlift.hosts.protocol import Provisioner
 from shardlift.model import Cluster
+from shardlift.model.values.names import did_you_mean
 from shardlift.service.tasks.moves import ZONE
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import access_of, seal_access
 from shardlift.store.leases import Held, despite_late_renewals
 from shardlift.store.store import Store, set_access
+from shardlift.text.readable import some
 
 
 @guarded
@@ -68,7 +70,9 @@ class SpareHosts:
                     f"{cluster.name} has no spare host {host}",
                     field="host",
                     value=host,
-                    remedy="`shardlift host list` shows them",
+                    remedy=f"{did_you_mean(host, sorted(known))}its spare hosts are {some(sorted(known))}"
+                    if known
+                    else "it has none",
                 )
             return {one: zone for one, zone in known.items() if one != host}
 

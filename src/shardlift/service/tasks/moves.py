@@ -24,10 +24,11 @@ from shardlift.model import (
     TaskKind,
     ZoneChange,
 )
-from shardlift.model.cluster import present_name
 from shardlift.model.requests import Intent, MigrateRequest, Move, ReplaceRequest, RestartRequest
 from shardlift.model.values import listed, spelled
+from shardlift.model.values.names import did_you_mean
 from shardlift.planning.plan.zone_changes import spread
+from shardlift.service.tasks.chosen_nodes import named_nodes, nodes_in, one_node
 from shardlift.text.printed import command
 from shardlift.text.readable import some
 
@@ -35,7 +36,6 @@ ALL = "all"
 ACTIONS = {MigrateRequest: "az_migrate", ReplaceRequest: "replace", RestartRequest: "restart"}  # in the audit log
 ZONE = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 ZONE_KNOWN = "zone_known"
-_NAMED_MAX = 10
 
 
 def intent_of(cluster: Cluster, request: Move, spare_hosts: Mapping[str, str] | None) -> Intent:
@@ -78,11 +78,12 @@ def check_migration(
             remedy=f"write {meant}; if you mean another zone, add {mistyped} to SHARDLIFT_ZONES",
         )
     if unknown and closed:
+        hint = did_you_mean(unknown[0], sorted(known_zones))
         raise NotFoundError(
             f"there is no zone {unknown[0]}",
             field="target_az",
             value=unknown[0],
-            remedy=f"{_others(known_zones - {*source})}add the zone to SHARDLIFT_ZONES",
+            remedy=f"{hint}{_others(known_zones - {*source})}add the zone to SHARDLIFT_ZONES",
         )
     return tuple(
         Finding(
@@ -152,14 +153,7 @@ def _dealt(cluster: Cluster, to_zones: Mapping[str, str], spare_hosts: Mapping[s
 
 def _replacement(cluster: Cluster, request: ReplaceRequest, spare_hosts: Mapping[str, str]) -> Intent:
     """Replace one node. It keeps its id, name and zone. Raises NotFoundError for an unknown node."""
-    node = cluster.find(request.node)
-    if node is None:
-        raise NotFoundError(
-            f"cluster {cluster.name} has no node {request.node!r}",
-            field="node",
-            value=request.node,
-            remedy=f"choose one of: {', '.join(one.name for one in cluster.nodes[:_NAMED_MAX])}",
-        )
+    node = one_node(cluster, request.node, "node")
     if node.zone and (zone := spare_hosts.get(request.host, node.zone)) != node.zone:
         reason = f"{request.host} is in zone {zone}, and {node.name} in {node.zone}"  # the engine would not know
         raise UsageError(reason, field="host", value=request.host, remedy="choose a host in the node's zone")
@@ -182,7 +176,9 @@ def _restart(cluster: Cluster, request: RestartRequest) -> Intent:
             f"no node of cluster {cluster.name} matches {request.by} {request.value!r}",
             field="value",
             value=request.value,
-            remedy="name node types (`all` for every node), node ids or zones, joined by commas",
+            remedy=f"its nodes are of the types {some(sorted({node.instance_type for node in cluster.nodes}))}"
+            if request.by == "role"
+            else "name nodes or zones, joined by commas",
         )
     return Intent(kind=TaskKind.REBOOTING, strategy=Strategy.IN_PLACE, chosen=names, policy=request.policy)
 
@@ -214,14 +210,11 @@ def of_type(cluster: Cluster, inst_type: str, field: str) -> tuple[Node, ...]:
 
 
 def _matching(cluster: Cluster, by: str, value: str) -> frozenset[str]:
-    words = {part.strip() for part in value.split(",") if part.strip()}
+    words = sorted({part.strip() for part in value.split(",") if part.strip()})
     if by == "role":
-        nodes: Iterable[Node] = (node for word in sorted(words) for node in of_type(cluster, spelled(word), "value"))
-    elif by == "node":
-        refs = words | {*map(present_name, words)}
-        nodes = (node for node in cluster.nodes if node.id in refs or node.name in refs)
+        nodes = [node for word in words for node in of_type(cluster, spelled(word), "value")]
     else:
-        nodes = (node for node in cluster.nodes if node.zone in words)
+        nodes = (named_nodes if by == "node" else nodes_in)(cluster, words, "value")
     return frozenset(node.name for node in nodes)
 
 
@@ -255,7 +248,7 @@ def _none_there(request: MigrateRequest, zones: frozenset[str]) -> UsageError:
         f"no {node} is in zone {request.source}",
         field="source_az",
         value=request.source,
-        remedy=_source_remedy(zones),
+        remedy=did_you_mean(request.source, sorted(zones)) + _source_remedy(zones),
     )
 
 

@@ -1,0 +1,92 @@
+"""The nodes that a person names: by name, id, number or pattern, or by their zones."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Sequence
+from functools import reduce
+from operator import and_
+
+from shardlift.errors import NotFoundError, ShardliftError, UsageError
+from shardlift.model import Cluster, Node
+from shardlift.model.values import spelled, tidy
+from shardlift.model.values.names import did_you_mean, fits
+from shardlift.text.readable import some
+
+_SEARCHES_MAX = 50  # each looks at all nodes
+
+
+def one_node(cluster: Cluster, ref: str, field: str, error: type[ShardliftError] = NotFoundError) -> Node:
+    """Return the node with this name, id or position. Raises `error` that names real nodes.
+
+    Raises UsageError for a position if the name of another node has that number.
+    """
+    word = tidy(ref)
+    if node := cluster.find(ref) or cluster.find(word):
+        return node
+    if node := next((one for one in cluster.nodes if one.id == spelled(word)), None):
+        return node
+    names, hint = [node.name for node in cluster.nodes], ""
+    if re.fullmatch(r"[0-9]{1,6}", word):
+        numbered = _numbered(names, int(word))
+        if 1 <= int(word) <= len(names):
+            node = cluster.nodes[int(word) - 1]
+            if others := [name for name in numbered if name != node.name]:
+                raise UsageError(
+                    f"{word} can mean {node.name}, which is at that position, or {some(others)}",
+                    field=field,
+                    value=ref,
+                    remedy="write the name of the node",
+                )
+            return node
+        hint = f"did you mean {some(numbered)}? " if numbered else ""
+    elif hosted := [node.name for node in cluster.nodes if word in {node.address, f"{node.address}:{node.http_port}"}]:
+        hint = f"did you mean {some(hosted)}? "
+    raise error(
+        f"cluster {cluster.name} has no node {ref!r}",
+        field=field,
+        value=ref,
+        remedy=f"{hint or did_you_mean(word, names)}its nodes are {some(names)}",
+    )
+
+
+def named_nodes(cluster: Cluster, refs: Sequence[str], field: str) -> list[Node]:
+    """Return the nodes of names as `one_node` takes them, and of patterns such as `data-*`.
+
+    Raises UsageError for each that matches no node, because the node that it was meant for would be left out.
+    """
+    exact = {key: node for node in cluster.nodes for key in (node.id, node.name)}
+    patterns = [ref for ref in refs if "*" in ref and ref not in exact]
+    if (count := len(patterns) + sum(ref.isdecimal() and ref not in exact for ref in refs)) > _SEARCHES_MAX:
+        reason = f"at most {_SEARCHES_MAX} patterns and positions"
+        raise UsageError(reason, field=field, value=count, remedy="write the names of the nodes")
+    found: list[Node] = []
+    for ref in refs:
+        fitting = [node for node in cluster.nodes if fits(node.name, tidy(ref))] if ref in patterns else []
+        found += fitting or [exact.get(ref) or one_node(cluster, ref, field, UsageError)]
+    return found
+
+
+def nodes_in(cluster: Cluster, zones: Sequence[str], field: str) -> list[Node]:
+    """Return the nodes of these zones. Raises UsageError if there is none, or if a zone is only misspelled."""
+    known = sorted({node.zone for node in cluster.nodes} - {""})
+    unknown, spellings = [zone for zone in zones if zone not in known], {*map(spelled, known)}
+    found = [node for node in cluster.nodes if node.zone and node.zone in zones]
+    if wrong := [zone for zone in unknown if not found or spelled(zone) in spellings]:
+        raise UsageError(
+            f"no node of cluster {cluster.name} is in zone {wrong[0]!r}",
+            field=field,
+            value=wrong[0],
+            remedy=f"{did_you_mean(wrong[0], known)}its zones are {some(known)}"
+            if known
+            else "its nodes have no zones",
+        )
+    return found
+
+
+def _numbered(names: Sequence[str], number: int) -> list[str]:
+    """Return the names that have this number. One that all have does not count, as the last of `books-ess-esn-2-1`."""
+    numbers = {name: Counter(map(int, re.findall(r"[0-9]{1,9}", name))) for name in names}
+    shared = reduce(and_, numbers.values()) if numbers else Counter()
+    return [name for name in names if numbers[name][number] > shared[number]]

@@ -1,0 +1,66 @@
+"""Which nodes a person means by a name, a position or a pattern, and what Shardlift suggests otherwise."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from shardlift.errors import NotFoundError, UsageError
+from shardlift.images.catalogue import Catalogue
+from shardlift.model import Cluster
+from shardlift.model.requests import ReplaceRequest, RestartRequest
+from shardlift.service.tasks.moves import intent_of
+from tests.support.clusters.samples import make_cluster
+
+BOOKS = ("books-ess-esn-1-1", "books-ess-esn-2-1", "books-ess-esn-3-1")
+LOGS = ("es-1", "es-10", "es-2")
+
+
+def cluster(names: tuple[str, ...]) -> Cluster:
+    made = make_cluster("project", Catalogue(Path("/nowhere")).all()[0])
+    nodes = zip(made.nodes, names, "abc", strict=True)
+    return replace(made, nodes=tuple(replace(one, name=name, zone=zone, id=f"id-{zone}") for one, name, zone in nodes))
+
+
+@pytest.mark.parametrize(
+    ("names", "typed", "chosen"),
+    [
+        (BOOKS, "books-ess-esn-2-1", BOOKS[1:2]),
+        (BOOKS, "ID_B", BOOKS[1:2]),
+        (BOOKS, "1, 2", BOOKS[:2]),
+        (BOOKS, "books-ess-*", BOOKS),
+        (BOOKS, "*-3-*", BOOKS[2:]),
+        (LOGS, "es-1*", LOGS[:2]),
+        (("2", "1", "*"), "1,*", ("1", "*")),
+    ],
+)
+def test_the_nodes_of_a_restart(names: tuple[str, ...], typed: str, chosen: tuple[str, ...]) -> None:
+    assert intent_of(cluster(names), RestartRequest("", "node", typed), None).chosen == {*chosen}
+
+
+@pytest.mark.parametrize(
+    ("names", "by", "typed", "says"),
+    [
+        (BOOKS, "node", "books-ess-esn-1", "did you mean books-ess-esn-1-1? its nodes are books-ess-esn-1-1, books"),
+        (LOGS, "node", "es-1,ES-2", "has no node 'ES-2'; did you mean es-2?"),
+        (LOGS, "node", "2", "2 can mean es-10, which is at that position, or es-2"),
+        (LOGS, "node", "10", "did you mean es-10?"),
+        (LOGS, "node", "data-*", "has no node 'data-*'; its nodes are es-1, es-10, es-2"),
+        (LOGS, "node", "es-2*2", "has no node"),
+        (LOGS, "az", "a,B", "is in zone 'B'; did you mean b? its zones are a, b, c"),
+        (LOGS, "az", "west", "its zones are a, b, c"),
+        (LOGS, "role", "ess-cold", "its nodes are of the types ess"),
+    ],
+)
+def test_a_near_name_is_only_suggested(names: tuple[str, ...], by, typed: str, says: str) -> None:
+    with pytest.raises(UsageError) as refused:
+        intent_of(cluster(names), RestartRequest("", by, typed), None)
+    assert says in f"{refused.value.message}; {refused.value.remedy}"
+
+
+def test_a_replacement_takes_a_position_but_no_pattern() -> None:
+    assert intent_of(cluster(BOOKS), ReplaceRequest("", "2"), None).chosen == {BOOKS[1]}
+    with pytest.raises(NotFoundError):
+        intent_of(cluster(BOOKS), ReplaceRequest("", "*-2-1"), None)
