@@ -178,9 +178,9 @@ def check(shardlift, tmp_path: Path) -> Callable[[RestCluster], tuple[int, str, 
 
 
 def test_a_version_alone_is_one_of_the_engine_that_answers(shardlift) -> None:
-    with serving(RestCluster([Member(f"node-{number}") for number in range(3)])) as url:
+    with serving(RestCluster(THREE)) as url:
         _, out, err = shardlift("check", f"{url}/_stats", "--to", "3.4.x", "--json")
-        assert json.loads(out).get("target") == "opensearch:3.4.0", err
+        assert out["target"] == "opensearch:3.4.0", err
         code, _, err = shardlift("check", url, "--to", "the new one")
     assert (code, "is not a release" in err, "opensearch:3.4.0 or latest" in err) == (2, True, True)
 

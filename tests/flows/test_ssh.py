@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import subprocess
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -131,7 +132,8 @@ async def test_a_lost_connection_is_no_end_and_the_next_command_opens_another(si
     await site.h1.stop()
     with pytest.raises(HostUnreachableError, match="lost the connection to h1"):
         await running
-    assert "Connection refused" in (await refusal(host, HostUnreachableError)).message
+    refused = (await refusal(host, HostUnreachableError)).message
+    assert re.search(r"cannot reach h1 over SSH at 127\.0\.0\.\d+:\d+: Connection refused", refused), refused
     await site.h1.start(site.authorized, site.host_key)
     assert (await host.run(["echo", "back"], timeout_s=TIME_S)).stdout == b"back\n"
 
@@ -225,7 +227,7 @@ async def test_the_users_own_configuration_works_as_it_does_for_ssh(
 async def test_an_unusable_configuration_is_explained(site: Site) -> None:
     site.config.write_text("Host *\nProxyJump h1")
     assert "the ProxyJump of h1 leads back to it" in (await refusal(site.host())).message
-    site.config.write_text("Port ssh")
+    site.config.write_text("Port no-service")
     assert "line 1: Invalid Port integer value" in (await refusal(site.host())).message
     site.config.write_text("Port 22 # ours\nPort abc")
     assert f"{site.config} line 2" in (await refusal(site.host())).message

@@ -152,6 +152,8 @@ def test_an_image_described_by_a_file(tmp_path: Path, archive: Path) -> None:
     added = catalogue.add(description)
     assert (added.priority, added.path, added.description) == (7, str(archive), 'ours \x7f "x"')
     assert catalogue.find(added.id) == added
+    description.write_text('path = "opensearch-2.19.4.zip"\npriority = "5"\n')
+    assert catalogue.add(description).priority == 5
     description.write_text(
         f'url = "https://example.test/x.zip"\nengine = "opensearch"\nversion = "9.9.9"\nsha256 = "{"0" * 64}"\n'
     )

@@ -104,7 +104,7 @@ async def test_a_second_rotation_ends_what_the_first_one_left(fast_home: Path) -
     async with open_api(fast_home) as api:
         first = await api.service.create_project("one")
         second = await api.service.keys.rotate(first.ak, 3600)
-        third = await api.service.keys.rotate(first.ak, 0)
+        third = await api.service.keys.rotate(first.ak.lower(), 0)
         assert [await status(api, who) for who in (first, second, third)] == [401, 401, 200]
 
 

@@ -141,7 +141,7 @@ class Keys:
                 value=overlap_s,
                 remedy="give less, and rotate when you can bring the new secret to its users within that time",
             )
-        fresh = _new_secrets()
+        fresh, ak = _new_secrets(), await self._as_stored(ak)
         new = NewSecrets(ak, fresh.sk, fresh.token)
         note("key.rotate", project_id=project_id or await self._store.owner(ak), subject=ak)
         now = self._clock.now()
@@ -151,8 +151,14 @@ class Keys:
     @needs(Right.MANAGE_PROJECTS)
     async def revoke(self, ak: str, project_id: str | None = None, *, last: bool = False) -> KeyRow:
         """Revoke a key at once. Raises UsageError for the last key of a project unless `last` is set."""
+        ak = await self._as_stored(ak)
         note("key.revoke", project_id=project_id or await self._store.owner(ak), subject=ak)
         return await self._store.revoke(ak, project_id, last=last)
+
+    async def _as_stored(self, ak: str) -> str:
+        """Shardlift makes AKs of capitals. Those that somebody has chosen may have small letters."""
+        mistyped = ak != ak.upper() and not await self._store.owner(ak) and await self._store.owner(ak.upper())
+        return ak.upper() if mistyped else ak
 
     @needs(Right.MANAGE_MASTER_KEY)
     async def rotate_master(self) -> tuple[str, str, int]:

@@ -134,7 +134,9 @@ class Faults:
     @needs(Right.ADD_FAULTS)
     async def clear(self, ref: str, fault_id: str | None, project_id: str | None = None) -> tuple[Fault, ...]:
         """End one fault, or all with None, and repair what they broke. Returns them. Raises NotFoundError."""
-        return faults.clear(self._simulated(await self._service.cluster(ref, project_id)), fault_id)
+        return faults.clear(
+            self._simulated(await self._service.cluster(ref, project_id)), fault_id and fault_id.lower()
+        )
 
     def _simulated(self, cluster: Cluster) -> SimulatedCluster:
         clusters = simulated_clusters(self._service.backend)

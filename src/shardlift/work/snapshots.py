@@ -232,9 +232,10 @@ class Snapshots:
             await engine.take_snapshot(repository, name, indices or "*")
         except EngineError as error:
             if error.status == 404:  # noqa: PLR2004  # what HTTP calls not found
-                raise UsageError(
-                    error.message, field="indices", value=indices, remedy="name indices that exist, or leave it out"
-                ) from None
+                known = sorted({copy.index for copy in await engine.shards()})
+                missing = next((one for one in indices.split(",") if "*" not in one and one not in known), "")
+                remedy = f"{did_you_mean(missing, known)}name indices that exist, or leave it out"
+                raise UsageError(error.message, field="indices", value=indices, remedy=remedy) from None
             raise
         if not cluster.snapshots.enabled:
             await self._kept.enable(cluster.id)

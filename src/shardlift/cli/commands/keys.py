@@ -63,9 +63,7 @@ def rotate(
     ak: Ak,
     overlap_s: Annotated[
         str,
-        typer.Option(
-            metavar="TIME", help="For how long the old secret and token stay valid, such as 2h. 0 ends them now."
-        ),
+        typer.Option(help="For how long the old secret and token stay valid, such as 2h. 0 ends them now."),
     ] = str(_DAY_S),
     project: Project = None,
     as_json: AsJson = False,
