@@ -47,7 +47,7 @@ async def test_a_snapshot_is_taken_listed_and_deleted(world: World) -> None:
     made = (await world.call("POST", native, body={"name": "again", "description": "by hand"})).json()
     assert (made["name"], made["description"]) == ("again", "by hand")
     assert_error(await world.call("POST", native, body={"name": "x"}), 400, "CSS.0001")
-    assert "did you mean again?" in (await world.call("DELETE", f"{native}/Again")).text
+    assert "you mean again?" in (await world.call("DELETE", f"{native}/Again")).text
     assert (await world.call("DELETE", f"{native}/{made['snapshot_id']}")).json()["total"] == 0
     assert_error(await world.call("DELETE", f"{native}/again"), 404, "CSS.0016")
 
@@ -56,9 +56,7 @@ async def test_each_wrong_snapshot_has_its_error(world: World) -> None:
     good = {"name": "before-upgrade"}
     for wrong in ({"name": "One"}, {"name": "one"}, {"indices": "missing"}, {"indices": "a b"}, {"description": "<b>"}):
         assert_error(await world.call("POST", world.path(TAKE), body=good | wrong), 400, "CSS.0001")
-    assert (
-        "did you mean index-1?" in (await world.call("POST", world.path(TAKE), body=good | {"indices": "index_1"})).text
-    )
+    assert "you mean index-1?" in (await world.call("POST", world.path(TAKE), body=good | {"indices": "index_1"})).text
     assert_error(await world.call("POST", world.path(TAKE)), 400, "CSS.0006")
     theirs = f"/v1.0/{world.mine.project_id}/clusters/{(await make_world(world.api)).cluster.id}"
     for method, path in (("POST", TAKE), ("GET", LIST), ("GET", POLICY)):

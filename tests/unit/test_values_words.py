@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from shardlift.cli.options.common import types_of, words_of
+from shardlift.cli.options.tokens import api_key_of
 from shardlift.config.home import home_named
 from shardlift.errors import UsageError
 from shardlift.model import EngineKind, InstanceType, Leftovers, OnBreach, Strategy
@@ -75,6 +76,20 @@ def test_node_types_have_the_names_of_css_and_of_both_engines() -> None:
 def test_a_command_with_an_open_quote_is_refused() -> None:
     with pytest.raises(UsageError, match="cannot be split"):
         words_of("run 'now", "--host-command")
+
+
+@pytest.mark.parametrize(
+    ("saved", "problem"),
+    [
+        ('{"encoded":"YTpi",}', "JSON is broken in line 1"),
+        ('{"encoded": ""}', "is empty"),
+        ('{"encoded": "\uff39"}', "characters"),
+    ],
+)
+def test_a_damaged_answer_with_an_api_key_is_refused(saved: str, problem: str) -> None:
+    assert api_key_of(b'{"encoded": " YTpi "}', "key.json", "--api-key-file") == "YTpi"
+    with pytest.raises(UsageError, match=problem):
+        api_key_of(saved.encode(), "key.json", "--api-key-file")
 
 
 def test_paths_begin_with_the_folder_of_the_user(monkeypatch: pytest.MonkeyPatch) -> None:

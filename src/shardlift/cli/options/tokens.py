@@ -16,11 +16,11 @@ _SENDABLE = re.compile(r"[!-~]+")  # what a header may contain, without spaces
 
 def api_key_of(content: bytes, file: str, field: str) -> str:
     """Return the encoded API key. `content` may be the answer of `POST /_security/api_key`, or `id:api_key`."""
-    answer = _answer(content)
+    answer = _answer(content, file, field)
     if answer is None:
         key = _bare(content, file, field)
     elif isinstance(answer.get("encoded"), str):
-        return str(answer["encoded"])
+        return _sendable(answer["encoded"], file, field)
     elif {"id", "api_key"} <= answer.keys():
         key = f"{answer['id']}:{answer['api_key']}"
     else:
@@ -30,19 +30,23 @@ def api_key_of(content: bytes, file: str, field: str) -> str:
 
 def token_of(content: bytes, file: str, field: str) -> str:
     """Return the bearer token. `content` may be the answer of the call that made it."""
-    answer = _answer(content)
+    answer = _answer(content, file, field)
     if answer is None:
         return _bare(content, file, field)
     inner = answer.get("token")
     token = answer.get("access_token") or (inner.get("value") if isinstance(inner, dict) else inner)
     if not isinstance(token, str):
         raise _unusable(file, field, "it is JSON without `access_token` or `token`")
-    return token
+    return _sendable(token, file, field)
 
 
-def _answer(content: bytes) -> dict[str, Any] | None:
+def _answer(content: bytes, file: str, field: str) -> dict[str, Any] | None:
     try:
         found = json.loads(text_of(content))
+    except json.JSONDecodeError as error:
+        if error.doc.lstrip().startswith("{"):
+            raise _unusable(file, field, f"its JSON is broken in line {error.lineno}") from None
+        return None
     except ValueError:
         return None
     except RecursionError:  # JSON, but no answer of an engine
@@ -52,8 +56,13 @@ def _answer(content: bytes) -> dict[str, Any] | None:
 
 def _bare(content: bytes, file: str, field: str) -> str:
     secret = _TYPE.sub("", secret_of(content, file, field).strip("\"'"), count=1).strip("\"'")
+    return _sendable(secret, file, field)
+
+
+def _sendable(text: str, file: str, field: str) -> str:
+    secret = text.strip()
     if not _SENDABLE.fullmatch(secret):
-        raise _unusable(file, field, "it has spaces, or characters that no key has")
+        raise _unusable(file, field, "it has spaces, or characters that no key has" if secret else "it is empty")
     return secret
 
 
