@@ -41,7 +41,7 @@ def take(site: Site, folder: Path) -> None:
         page.wait_for_timeout(30_000)  # the level before the upgrade
         page.goto(f"{site.url}/clusters/demo/upgrade?image=opensearch:3.4.0&canary=yes")
         press(page, "Start the upgrade")
-        see(page, "look at its first new node")
+        see(page, "approval: the canary")
         expect(page.locator("#log")).to_be_visible(timeout=_PATIENCE_MS)
         page.wait_for_timeout(15_000)
         page.screenshot(path=folder / "page-approval.png", clip={"x": 0, "y": 0, "width": 1280, "height": 640})

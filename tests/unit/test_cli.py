@@ -189,8 +189,8 @@ def test_a_task_without_a_server_waits_can_be_controlled_and_protects_the_cluste
     assert books("cluster", "delete", "books", "--yes")[0] == 5
     assert books("upgrade", "books", *TO)[0] == 5
     assert number in books("task", "list", "books")[1]
-    assert "opensearch:3.4.0 (3.4.0_" in books("task", "show", number)[1]
-    assert "PAUSED" in books("task", "pause", number)[1]
+    assert "upgrade from 2.19.4 to 3.4.0" in books("task", "show", number)[1]
+    assert "books is paused" in books("task", "pause", number)[1]
     assert books("task", "retry", number)[0] == 3
     assert books("task", "abort", number, "--json")[1]["aborting"] is True
 
@@ -216,8 +216,9 @@ def test_tables_show_the_same_as_the_documents(books):
     assert "books" in books("cluster", "list")[1]
     assert "administrator" in books("key", "list")[1]
     shown = books("cluster", "show", "books")[1]
-    for value in (document["nodes"][0]["pid"], "2.19.4_1.0.0_1124", "default", document["nodes"][2]["url"]):
+    for value in (document["cluster_id"], "OpenSearch 2.19.4", document["nodes"][2]["url"]):
         assert str(value) in shown
+    assert [word for word in ("2.19.4_", "PID", "None") if word in shown] == []
     assert books("fault", "add", "books", "dies", "--node", "1")[0] == 0
     assert "no answer" in books("cluster", "show", "books")[1]
 
@@ -252,6 +253,7 @@ def test_a_traffic_hook_is_set_shown_and_removed_without_its_secrets(books):
     assert code == 1
     assert err.startswith("error: Shardlift cannot reach HAProxy's socket /nowhere")
     assert "/bin/echo" in books("cluster", "hook", "books", "--command", "/bin/echo 'a b' {action} {node}")[1]
+    assert "None" not in books("cluster", "show", "books")[1]
     assert books("cluster", "hook", "books", "--none")[0] == 0
     assert "has no traffic hook" in books("cluster", "hook", "books")[2]
 

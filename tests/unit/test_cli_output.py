@@ -12,7 +12,6 @@ import pytest
 import structlog
 
 from shardlift.access.audit import REFUSED, Act
-from shardlift.cli.commands.tasks import task_fields
 from shardlift.cli.display import output
 from shardlift.cli.main import run
 from shardlift.config.settings import load_settings
@@ -20,7 +19,7 @@ from shardlift.errors import UsageError
 from shardlift.server.backends import open_home_service
 from shardlift.text.logs import configure_logs
 from shardlift.text.readable import duration
-from tests.support.clusters.samples import FINDING, IMAGE, a_task, document
+from tests.support.clusters.samples import FINDING
 
 ATTACK = "a\x1b[2J\x1b]0;owned\x07\x9b31m\r\nerror: forged\u202egnp\u2066 \u2028 [red]b[/] [/] \x7f\udc80"
 SHOWN = r"a\x1b[2J\x1b]0;owned\x07\x9b31m\r\nerror: forged\u202egnp\u2066 \u2028 [red]b[/] [/] \x7f\udc80"
@@ -86,14 +85,6 @@ def test_logs_escape_too(capsys, as_json: bool) -> None:
     err = capsys.readouterr().err
     assert harmless(err)
     assert len(err.splitlines()) == 1
-
-
-def test_people_read_units_and_times() -> None:
-    task = document(a_task(done=5, bytes_moved=178_956_970_660))
-    shown = task_fields(task, "books", "opensearch:3.4.0")
-    assert (shown["moved"], shown["created"]) == ("166.7 GiB", "2023-01-05 02:23:39 UTC")
-    assert (task["bytes_moved"], task["image_id"]) == (178_956_970_660, IMAGE.id)
-    assert task_fields(task | {"bytes_moved": 2**30 - 1}, "books", None)["moved"] == "1.0 GiB"
 
 
 @pytest.mark.parametrize(

@@ -65,7 +65,7 @@ def test_clusters_of_a_server_are_shown_as_those_of_the_home(home, monkeypatch, 
         assert json.loads(capsys.readouterr().out) == css.call("GET", "/api/v1/clusters?states=true")
         monkeypatch.setenv("SHARDLIFT_URL", css.url)
         assert run(["cluster", "list"]) == 0
-        assert re.search(rf"{css.cluster_name} +opensearch:2.19.4 +3 +3.8.0 is available", _out(capsys))
+        assert re.search(rf"{css.cluster_name} +OpenSearch 2.19.4 +3 +3.8.0 is available", _out(capsys))
         assert run(["cluster", "show", css.cluster_name, "--json"]) == 0
         shown = json.loads(_out(capsys))
         asked = css.call("GET", f"/api/v1/clusters/{css.cluster_id}")

@@ -92,7 +92,7 @@ async def test_a_message_arrives_once_also_after_a_restart(fast_home: Path, rece
     found = json.loads(body)
     assert (found["cluster"], found["task_id"], found["nodes_total"]) == (world.cluster.name, task.id, 3)
     assert found["text"] == (
-        f"{world.cluster.name} is paused before its first node is done, until you resume it."
+        f"{world.cluster.name} is paused before its first node, until you resume it."
         " It waits for an operator to resume it."
     )
 

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import chain
 
-from shardlift.cli.display.summary import print_summary
+from shardlift.cli.display.layout import Sheet
+from shardlift.cli.display.output import stdout
+from shardlift.cli.display.summary import add_summary
 from shardlift.model import Policy, StepStatus, SubStep, TaskStatus, Wait, WaitKind
 from shardlift.server.metrics import task_state
 from shardlift.server.native.schemas import SummaryDocument
@@ -14,22 +17,22 @@ from shardlift.summary.brief import brief
 from shardlift.summary.data import Action, ActionKind, State
 from shardlift.summary.wording import named, text, when
 from tests.support.clusters.samples import START
-from tests.unit.test_page_views import ONE, TWO, plain, standing, summary, with_row
+from tests.unit.test_page_views import ONE, STEPS, TWO, plain, standing, summary, with_row
 
 
 def test_the_terminal_calls_a_red_cluster_red_and_lists_it_first(books) -> None:
     made = books("cluster", "create", "zebra", "--image", "opensearch:2.19.4", "--driver", "sim", "--replicas", "0")
     assert (made[0], books("fault", "add", "zebra", "dies", "--node", "2")[0]) == (0, 0)
     shown = books("cluster", "show", "zebra")[1]
-    assert shown.startswith("zebra is red: ")
+    assert shown.startswith("✗ zebra is red: ")
     assert "available" not in shown
     heading, first, second = books("cluster", "list")[1].splitlines()
-    assert (heading.split()[-1], first.split()[0], first.split()[3]) == ("NOW", "zebra", "Red:")
+    assert (heading.split()[-1], first.split()[0], first.split()[4]) == ("NOW", "zebra", "Red:")
     assert second.endswith("3.8.0 is available")
     found = books("cluster", "show", "zebra", "--json")[1]
     assert (found["status"], found["now"]["state"], found["summary"]["state"]) == ("200", "trouble", "trouble")
     assert found["now"]["down_nodes"] == ["zebra-ess-esn-2-1"]
-    assert shown.startswith(found["summary"]["sentence"])
+    assert shown.startswith(f"✗ {found['summary']['sentence']}")
 
 
 def test_a_failed_task_begins_with_its_cause_and_its_next_step(books) -> None:
@@ -37,8 +40,17 @@ def test_a_failed_task_begins_with_its_cause_and_its_next_step(books) -> None:
     task = books("upgrade", "books", "--to", "opensearch:3.4.0", "--watch", "--json")[1]
     assert (task["phase"], task["away_nodes"]) == ("failed", {ONE: "stopped"})
     lines = books("task", "show", task["task_id"])[1].splitlines()
-    assert lines[0].startswith(f"books: {ONE} does not start. Unrecognized VM option")
-    assert f"   shardlift task retry {task['task_id']}" in lines
+    assert lines[0].startswith(f"✗ books: {ONE} does not start. Unrecognized VM option")
+    assert lines[-1] == "     shardlift task retry books"
+    assert [line.split()[1] for line in lines if line.startswith(("  ✓", "  ✗", "  ·"))] == [*chain(*task["batches"])]
+    done = task["nodes_completed"]
+    assert sum(line.startswith("    ✓ ") for line in lines) == SubStep.NODE_START, "only those of the failed node"
+    everything = books("task", "show", "books", "--verbose")[1]
+    assert (everything.count("    ✓ "), "SIGTERM" in everything) == (done * STEPS + SubStep.NODE_START, True)
+    ended = books("task", "abort", "books")[1]
+    assert ended.startswith(f"✗ Aborted. books: {ONE} is down. Unrecognized VM option")
+    assert ended.endswith("shardlift check books --to opensearch:3.4.0\n")
+    assert f"{ONE} is down (Unrecognized VM option" in books("status")[1]
 
 
 def test_a_text_is_plain_and_only_the_page_has_markup() -> None:
@@ -62,8 +74,10 @@ def test_a_task_that_prepares_its_hosts_needs_nobody(capsys) -> None:
     assert (found.state, found.facts[0].answer) == (State.RUNNING, "No")
     assert plain(found.detail) == f"Now the host of {ONE} gets opensearch:3.4.0; the host of {TWO} rehearses."
     assert (brief(one, may_act=True), task_state(one.task)) == (("", "Prepares its hosts"), "prepares")
-    print_summary(SummaryDocument.model_validate(found).model_dump())
-    assert capsys.readouterr().out.startswith(f"books prepares its hosts for the upgrade.\nNow the host of {ONE} gets")
+    add_summary(Sheet(stdout()), SummaryDocument.model_validate(found).model_dump()).print()
+    assert capsys.readouterr().out.startswith(
+        f"▶ books prepares its hosts for the upgrade.\n  Now the host of {ONE} gets"
+    )
 
 
 def test_a_problem_on_the_hosts_is_read_from_its_key_and_an_older_row_still_says_it() -> None:

@@ -32,6 +32,7 @@ _OBJECTS_FIRST, _OBJECTS_LATER = 500_000, 50_000  # new objects until the garbag
 
 # Where each command is in this folder, and its line in `shardlift --help`.
 COMMANDS = {
+    "status": ("status.status", "How all clusters stand, or one."),
     "check": ("upgrades.check", "Whether a cluster can be upgraded, and the plan. Changes nothing."),
     "upgrade": ("upgrades.upgrade", "Upgrade all nodes of a cluster, once all checks have passed."),
     "task": ("tasks.app", "Follow, approve, pause, retry or abort an upgrade or other task."),

@@ -100,6 +100,8 @@ _RULES = {
     "heap_percent": "gate_heap",
     "disk_percent": "gate_disk",
 }
+GATES = {rule: name for name, rule in _RULES.items()}
+"""The name of each gate, by the rule of its findings."""
 # By limit: how it is read, its unit, and which nodes it is asked of.
 _READINGS: dict[str, tuple[Reading, str, Callable[[NodeSeen], bool]]] = {
     "search_latency_ms": (

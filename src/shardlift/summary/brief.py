@@ -7,10 +7,10 @@ from datetime import timedelta
 from shardlift.model import Health, WaitKind
 from shardlift.summary.failure import cause_of
 from shardlift.summary.of_cluster import too_old
-from shardlift.summary.of_task import ends_in_s
+from shardlift.summary.of_task import at_work, closed_gates, ends_in_s
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing, Trouble
-from shardlift.summary.wording import NOUNS, about, at_time, count, message, named, some, some_are, text, when
+from shardlift.summary.wording import about, at_time, count, message, named, some_are, text, when
 
 
 def brief(one: Standing, *, may_act: bool) -> tuple[str, str]:
@@ -28,7 +28,8 @@ def _trouble(one: Standing) -> tuple[str, str]:
             "Red:",
             f"{count(sum(one.seen.lost.values()), 'shard has', 'shards have')} no copy, so searches there fail",
         )
-    return text("{} {} down", some(one.down), "is" if len(one.down) == 1 else "are"), ""
+    cause = text("({})", message(cause_of(one.failure))) if one.failure and one.failure.node in one.down else ""
+    return text("{} down", some_are(one.down)), cause
 
 
 def _work(one: Standing, may_act: bool) -> tuple[str, str]:
@@ -36,31 +37,34 @@ def _work(one: Standing, may_act: bool) -> tuple[str, str]:
     if one.is_idle:
         return "", _idle(one)
     if path is not None and one.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
-        step = f"step {path.begun} of {len(path.hops)} is done" if path.begun else "it has not begun"
+        step = f"step {path.begun} of {len(path.hops)} is done" if path.begun else "no node has changed"
         if one.phase is Phase.PATH_BLOCKED:
             why = "indices are too old" if too_old(one) else "something must be fixed"
             return f"Waits for {'you' if may_act else 'an operator'}:", f"{step}, and {why}"
         queued = path.waits is not None and path.waits.kind is WaitKind.QUEUE and path.waits.evidence.get("before")
-        return "", f"Begins after {queued}" if queued else f"Goes on by itself; {step}"
+        if queued:
+            return "", f"Begins after {queued}"
+        return "", f"Continues by itself; {step}" if path.begun else "Begins by itself"
     if task is None or one.phase is Phase.INCOMPLETE:
         return "Is not complete:", "its creation or deletion runs, or has broken off"
     node, left_s = named(task.shown_node or ""), ends_in_s(one)
-    runs = f"The {NOUNS[task.kind]} runs"
+    runs, goes_on = at_work(one).capitalize(), "Continues" if task.begun_at else "Begins"
     if left_s is not None:
-        runs = text("Done in {} ({})", about(left_s), when(one.now + timedelta(seconds=left_s), one.now))
-    opens = at_time(task.hold_until, one.now) if task.hold_until else ""
+        runs = text("{}, done in {} ({})", runs, about(left_s), when(one.now + timedelta(seconds=left_s), one.now))
+    opens = at_time(at, one.now) if one.phase is Phase.WINDOW and (at := one.opens_at) else ""
     cause = message(cause_of(one.failure)) if one.failure else ""
+    gates = ", ".join(closed_gates(task.waits))
     return {
         Phase.FAILED: (text("Failed at {}:", node), cause),
-        Phase.APPROVAL: (f"Waits for {your} approval", "of the first node"),
+        Phase.APPROVAL: (f"Waits for {your} approval", text("of the canary {}", node)),
         Phase.BY_HAND: ("Waits for work", text("on {}", node)),
         Phase.PAUSED: ("Paused", "until someone resumes it"),
         Phase.PREPARES: ("", "Prepares its hosts"),
         Phase.PAUSES: ("", text("Pauses after {}", node)),
         Phase.ENDS: ("", "Ends at the next safe point"),
-        Phase.WINDOW: ("", text("Continues by itself {}", opens)),
-        Phase.LIMITS: ("", "Continues by itself when it is calm again"),
-        Phase.QUEUE: ("", "Continues by itself when it is its turn"),
+        Phase.WINDOW: ("", text("{} by itself {} (maintenance window)", goes_on, opens)),
+        Phase.LIMITS: ("", f"{goes_on} by itself when its gates open{gates and f' ({gates})'}"),
+        Phase.QUEUE: ("", f"{goes_on} by itself when it is its turn"),
         Phase.UNREACHED: ("", "Waits until Shardlift reaches it or its host again"),
     }.get(one.phase, ("", runs))
 

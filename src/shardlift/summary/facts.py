@@ -40,7 +40,7 @@ def users(standing: Standing) -> Fact:
             return Fact(label, "Not known yet", "Shardlift is asking the cluster")
         return Fact(label, "Nobody knows", "Shardlift gets no answer; perhaps they get none either")
     if standing.trouble is Trouble.RED or seen.flooded:
-        lost = f"In {count(len(seen.lost), 'index', 'indices')}"
+        lost = f"Searches fail in {count(len(seen.lost), 'index', 'indices')}"
         return Fact(label, "Yes", lost if seen.lost else "Writes fail in indices with a shard on a full disk")
     before = None if standing.is_idle else standing.series.before
     if seen.load is not None and (slower := _slower(seen.load, before)):

@@ -57,8 +57,7 @@ def _clients(standing: Standing) -> str:
     if standing.seen.health is None:
         return ""
     fact = users(standing)
-    why = f"{fact.why[:1].lower()}{fact.why[1:]}"
-    return f"are affected {why}" if standing.seen.lost else why
+    return f"{fact.why[:1].lower()}{fact.why[1:]}"
 
 
 def _releases(standing: Standing) -> str:

@@ -188,8 +188,8 @@ def _repairs(standing: Standing) -> Iterator[Step]:
 def _upgrade_again(standing: Standing, label: str) -> Action | None:
     task = standing.task
     if task is not None and standing.phase is Phase.STOPPED:
-        return check_upgrade(standing.cluster, label, task.image_id)
-    return None if standing.newer is None else check_upgrade(standing.cluster, label, standing.newer.id)
+        return check_upgrade(standing.cluster, label, standing.reference or task.image_id)
+    return None if standing.newer is None else check_upgrade(standing.cluster, label, standing.newer.reference)
 
 
 def check_upgrade(cluster: Cluster, label: str, image: str) -> Action:

@@ -8,9 +8,10 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 
 from shardlift.hosts.kinds import kind_of
-from shardlift.model import StepRow, StepStatus, SubStep, Task, TaskKind, paused
+from shardlift.model import StepRow, StepStatus, SubStep, Task, TaskKind, Wait, paused
 from shardlift.model.time_series import Served
 from shardlift.planning.estimates.bytes_moved import bytes_left, bytes_moved, bytes_per_s, evacuations
+from shardlift.planning.gates import GATES
 from shardlift.summary.data import Action, ActionKind, AuditRecord, Fact, State, Step, Summary
 from shardlift.summary.facts import must_act, releases, users, version
 from shardlift.summary.failure import around_cause, cause_of, log_of, whole_cause
@@ -75,7 +76,38 @@ def result_of(standing: Standing) -> str:
     assert task is not None, "the caller has looked"
     new = "the new release" if target is None else release(target.engine, target.version)
     upgraded = f"{'went to' if standing.superseded else 'runs'} {new}"
-    return _RESULTS.get(task.kind, upgraded).format(count(len(task.total), "node"))
+    zones = sorted({node.to_zone for node in task.plan.nodes if node.to_zone})
+    where = f" to {'zone' if len(zones) == 1 else 'the zones'} {', '.join(zones)}" if zones else ""
+    return _RESULTS.get(task.kind, upgraded).format(count(len(task.total), "node")) + where
+
+
+def at_work(standing: Standing) -> str:
+    """Return `upgrades node 2 of 3`."""
+    assert standing.task is not None, "the caller has looked"
+    total = len(standing.task.total)
+    return f"{_VERBS[standing.task.kind]} node {min(len(standing.done) + 1, total)} of {total}"
+
+
+def doing(row: StepRow, new: str = "") -> str:
+    """Return what a node does in this sub-step. `new`: the release that it gets."""
+    return (
+        "gets ready" if row.order < SubStep.NODE_SHUTDOWN
+        else "stops" if row.order == SubStep.NODE_SHUTDOWN
+        else f"is away{new and ', and gets '}{new}" if row.order < SubStep.NODE_START
+        else f"starts{new and ' with '}{new}" if row.order == SubStep.NODE_START
+        else "catches up"
+    )  # fmt: skip
+
+
+def closed_gates(waits: Wait | None) -> list[str]:
+    """Return the names of the gates that hold a task, as `--gate` takes them."""
+    return [GATES[rule] for rule in waits.rules if rule in GATES] if waits else []
+
+
+def _closed(finding: Mapping[str, str]) -> str:
+    """Return a sentence about the finding of a gate."""
+    gate = f"The gate {GATES[rule]}" if (rule := finding.get("rule", "")) in GATES else "A gate"
+    return text("{} is closed at {}: {}.", gate, named(finding["subject"]), message(finding["evidence"]))
 
 
 @dataclass(frozen=True)
@@ -133,24 +165,23 @@ class _Teller:
         waits = self.task.waits
         assert waits is not None, "that is this phase"
         hosts = found if isinstance(found := waits.evidence.get("hosts"), dict) else {}
-        doing = [text("the host of {} {}", named(node), what) for node, what in list(hosts.items())[:_HOSTS_MAX]]
-        more = count(len(hosts) - len(doing), "more host works", "more hosts work") if len(hosts) > len(doing) else ""
-        now = text("Now {}.", joined((*doing, more), "; ")) if hosts else message(f"It waits for {waits.reason}.")
+        busy = [text("the host of {} {}", named(node), what) for node, what in list(hosts.items())[:_HOSTS_MAX]]
+        more = count(len(hosts) - len(busy), "more host works", "more hosts work") if len(hosts) > len(busy) else ""
+        now = text("Now {}.", joined((*busy, more), "; ")) if hosts else message(f"It waits for {waits.reason}.")
         third = Fact("Nodes left", str(self._left), "None stops before all hosts are ready")
         said = text("{} prepares its hosts for the {}", self._name, self._noun)
         return self._summary(said, now, third, self._action(ActionKind.PAUSE))
 
     def runs(self) -> Summary:
-        standing, total = self.standing, len(self.task.total)
-        number = min(len(standing.done) + 1, total)
-        said = text("{} {} node {} of {}", self._name, _VERBS[self.task.kind], number, total)
+        standing = self.standing
+        said = text("{} {}", self._name, at_work(standing))
         if (left_s := ends_in_s(standing)) is not None:
             end = when(standing.now + timedelta(seconds=left_s), standing.now)
             said = text("{}, and is done in {} ({})", said, about(left_s), end)
         elif (moving_s := self._moving_s()) is not None:
             said = text("{}. Its data alone needs {} more", said, about(moving_s))
         asks = self.task.policy.canary and not self.task.approved
-        why = "But soon: the first node will wait for an approval" if asks else ""
+        why = "But soon: the canary will wait for approval" if asks else ""
         return self._summary(said, self._now(), self._progress(), self._action(ActionKind.PAUSE), why=why)
 
     def _moving_s(self) -> float | None:
@@ -169,14 +200,7 @@ class _Teller:
         if left:
             so_far = part_of(moved, moved + left)
             return text("Now {} gives its data to the others: {}. It still answers.", named(row.node), so_far)
-        new = f" {self._target}" if self.task.kind is TaskKind.UPGRADING else ""
-        does = (
-            "gets ready" if row.order < SubStep.NODE_SHUTDOWN
-            else "stops" if row.order == SubStep.NODE_SHUTDOWN
-            else f"is away{new and ', and gets'}{new}" if row.order < SubStep.NODE_START
-            else f"starts{new and ' with'}{new}" if row.order == SubStep.NODE_START
-            else "catches up"
-        )  # fmt: skip
+        does = doing(row, self._target if self.task.kind is TaskKind.UPGRADING else "")
         more = f", as {count(len(rows) - 1, 'other node does', 'other nodes do')}" if len(rows) > 1 else ""
         return text("Now {} {}{}.{}", named(row.node), does, more, waits)
 
@@ -203,7 +227,8 @@ class _Teller:
         said = text(
             "{} ends its {} at the next safe point, as {} asked", self._name, self._noun, by.who if by else "someone"
         )
-        return self._summary(said, self._now(), Fact("Then", "Shardlift restores all settings"))
+        now = self._now() if self.task.current else "No node is in work."
+        return self._summary(said, now, Fact("Then", "Shardlift restores all settings"))
 
     @property
     def _noun(self) -> str:
@@ -211,14 +236,18 @@ class _Teller:
 
     # it waits by itself
 
+    @property
+    def _goes_on(self) -> str:
+        return "continues" if self.task.begun_at else "begins"
+
     def window(self) -> Summary:
         task, now = self.task, self.standing.now
-        opens = at_time(task.hold_until, now) if task.hold_until else "in its next hours"
+        opens = at_time(at, now) if (at := self.standing.opens_at) else "later"
         hours = " or ".join(map(str, task.policy.windows))
-        third = Fact("Nodes left", str(self._left), "Each begins only in these hours")
+        third = Fact("Nodes left", str(self._left), "Each begins only in a maintenance window")
         return self._summary(
-            text("{} continues by itself {}", self._name, opens),
-            f"All is well. Its nodes may only begin in these hours: {hours}.",
+            text("{} {} by itself {}", self._name, self._goes_on, opens),
+            f"It waits for its maintenance window: {hours}.",
             third,
         )
 
@@ -226,18 +255,17 @@ class _Teller:
         gates = self.task.policy.gates
         third = Fact("If that lasts", "It pauses", text("after {}", roughly(gates.wait_timeout_s)) if gates else "")
         return self._summary(
-            text("{} continues by itself when it is calm again", self._name), self._over_limits(), third
+            text("{} {} by itself when its gates open", self._name, self._goes_on), self._over_limits(), third
         )
 
     def _over_limits(self) -> str:
         found = self.task.waits.evidence.get("findings") if self.task.waits else None
-        seen = [f"{one['subject']}: {one['evidence']}" for one in found] if isinstance(found, list) else []
-        return message(f"It is above your limits. {'; '.join(seen[:3])}.") if seen else ""
+        return joined(map(_closed, found[:3])) if isinstance(found, list) else ""
 
     def queue(self) -> Summary:
         before = count(self.task.queue_position or 1, "cluster")
         third = Fact("Its turn", f"After {before}", "SHARDLIFT_PROJECT_CLUSTERS_MAX says how many work at once")
-        return self._summary(text("{} continues by itself when it is its turn", self._name), "All is well.", third)
+        return self._summary(text("{} {} by itself when it is its turn", self._name, self._goes_on), "", third)
 
     def unreached(self) -> Summary:
         assert self.task.between_nodes is not None, "that is this phase"
@@ -257,18 +285,18 @@ class _Teller:
         standing = self.standing
         node = next(node.name for node in self.task.plan.nodes if node.canary)
         one, since = named(node), self.task.steps_of(node)[SubStep.CLUSTER_REJOIN].begin or standing.now
-        ask = "look at its first new node, then approve it" if self.may_act else "its first new node needs an approval"
         evidence = {} if self.task.waits is None else self.task.waits.evidence
         empty = evidence.get("copies_held") == 0
         detail = text(
-            "{} runs {}. {} It has waited since {}.", one, self._target,
-            "It holds no data yet, so an error there harms nothing." if empty else "It takes no more data until then.",
+            "{} It has waited since {}.",
+            "It holds no data yet, so an error there harms nothing." if empty else "It takes no shards until then.",
             when(since, standing.now),
         )  # fmt: skip
         then = count(self._left - 1, "node follows", "nodes follow")
         approve = self._action(ActionKind.APPROVE, text("Approve {}", named(node)), main=True)
         third = self._after("After the approval", then)
-        said = text("{} waits for {}: {}", self._name, self._you, ask)
+        whose = "your" if self.may_act else "an operator's"
+        said = text("{} waits for {} approval: the canary {} runs {}", self._name, whose, one, self._target)
         missing = str(evidence.get("missing_replicas", ""))
         if missing:
             detail = text("{} {}", detail, sentence(missing))
@@ -280,7 +308,7 @@ class _Teller:
         assert waits is not None, "that is this phase"
         node, todo = str(waits.evidence.get("node", "")), str(waits.evidence.get("todo", ""))
         one, commands = named(node), tuple(_COMMAND.findall(todo))
-        third = Fact("Then", "Nobody confirms anything", text("Shardlift sees that {} is back, and goes on", one))
+        third = Fact("Then", "Shardlift continues by itself", text("as soon as {} is back", one))
         asks = f"{self._name} waits for {self._you}"
         if not todo:  # something has gone wrong on the hosts
             problem = str(waits.evidence.get("problem", ""))
@@ -306,16 +334,17 @@ class _Teller:
 
     def paused(self) -> Summary:
         by, done = self._by("pause"), len(self.standing.done)
-        where = f"after node {done} of {len(self.task.total)}" if done else "before its first node is done"
+        where = f"after node {done} of {len(self.task.total)}" if done else "before its first node"
+        where = text("at {}", some(self.task.current)) if self.task.current else where
         said = text(
             "{} is paused {}, until {} it", self._name, where, "you resume" if self.may_act else "an operator resumes"
         )
         reason = message(f"It waits for {self.task.waits.reason}.") if self.task.waits else ""
         asked = by is not None and self.task.waits == paused(self.task.id)  # not by limits, nor by a restored backup
         who = text("{} paused it {}.", by.who, at_time(by.at, self.standing.now)) if by and asked else reason
-        detail = joined(
-            (self._over_limits() or who, "It may stay like this: both versions work side by side." if done else "")
-        )
+        mixed = ", and two versions run side by side" if self.standing.is_mixed else ""
+        meanwhile = f"Until then, rebalancing stays off{mixed}." if self.task.begun_at else ""
+        detail = joined((self._over_limits() or who, meanwhile))
         third = self._after("After that", f"{count(self._left, 'node is', 'nodes are')} left")
         resume = self._action(ActionKind.RESUME, main=True)
         return self._summary(said, detail, third, resume, act="Yes", why="It does not go on by itself")
@@ -357,7 +386,13 @@ class _Teller:
         found = row.evidence.get("findings")
         findings = found[:3] if isinstance(found, list) else []
         todo = [
-            Step(message(f"{one['subject']}: {one['reason']}"), message(sentence(one["remedy"]))) for one in findings
+            Step(
+                _closed(one).removesuffix(".")
+                if one.get("rule") in GATES
+                else message(f"{one['subject']}: {one['reason']}"),
+                message(sentence(one["remedy"])),
+            )
+            for one in findings
         ]
         error, remedy = str(row.evidence.get("error", "")), str(row.evidence.get("remedy", "remove the cause"))
         error = "" if cause_of(row) == whole_cause(row) else error  # the sentence has a short cause already
@@ -372,14 +407,25 @@ class _Teller:
         done = f"{len(standing.done)} of {count(len(task.total), 'node')}"
         said = text("{}: the {} has ended after {}", self._name, self._noun, done)
         ended = text("{} ended it {}.", by.who, at_time(by.at, standing.now)) if by else ""
-        cause = f"{standing.failure.node} had failed: {cause_of(standing.failure)}." if standing.failure else ""
+        row = standing.failure
+        cause = text("{} had failed: {}", named(row.node), message(sentence(cause_of(row)))) if row else ""
         now = "" if standing.superseded or standing.seen.health is None else f"Now {releases(standing)}."
         label = "Upgrade the others" if standing.done else "Plan it again"
-        rest = check_upgrade(standing.cluster, label, task.image_id)
+        rest = check_upgrade(standing.cluster, label, standing.reference or task.image_id)
         actions = (rest,) if task.kind is TaskKind.UPGRADING and not standing.superseded else ()
-        detail = joined((ended, message(cause), now))
+        detail = joined((ended, cause, now))
         summary = self._summary(said, detail, Fact("Nodes done", done), *actions)
         return replace(summary, state=State.UNKNOWN if standing.trouble is None else State.TROUBLE)
+
+    def _moved(self) -> Fact:
+        """A plan counts what has to leave nodes. The total also has what the engine copies back and rebalances."""
+        task = self.task
+        total, evacuated = bytes_moved(task), sum(gone for _, gone, _ in evacuations(task))
+        if size(total) != size(evacuated):
+            first = text("{} were evacuated; the rest is", size(evacuated)) if evacuated else "All of it is"
+            return Fact("Data moved", size(total), text("{} recovery and rebalancing", first))
+        speed = bytes_per_s(task, task.ended_at or self.standing.now)
+        return Fact("Data moved", size(total), text("at {} a second", size(speed)) if speed else "")
 
     def done(self) -> Summary:
         standing, task, series = self.standing, self.task, self.standing.series
@@ -397,11 +443,8 @@ class _Teller:
             at_time(task.created_at, standing.now),
             at_time(ended, standing.now),
         )
-        took_s, speed = (ended - (task.begun_at or task.created_at)).total_seconds(), bytes_per_s(task, ended)
-        facts = [
-            Fact("Time", span(took_s), nodes),
-            Fact("Data moved", size(bytes_moved(task)), text("at {} a second", size(speed)) if speed else ""),
-        ]
+        took_s = (ended - (task.begun_at or task.created_at)).total_seconds()
+        facts = [Fact("Time", span(took_s), nodes), self._moved()]
         slowest = series.slowest.load.search_ms if series.slowest and series.slowest.load else None
         if slowest is not None:
             level = series.before.search_ms if series.before else None

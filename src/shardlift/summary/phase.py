@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from enum import StrEnum, auto
 
 from shardlift.model import StepStatus, SubStep, Task, TaskStatus, WaitKind
@@ -46,6 +47,24 @@ class Phase(StrEnum):
     PATH_WAITS = auto()
     PATH_BLOCKED = auto()
 
+
+PHASE_WORDS: Mapping[str, str] = {
+    Phase.PREPARES: "prepares its hosts",
+    Phase.RUNS: "runs",
+    Phase.PAUSES: "is about to pause",
+    Phase.ENDS: "is being aborted",
+    Phase.WINDOW: "waits for its maintenance window",
+    Phase.LIMITS: "waits for its gates",
+    Phase.QUEUE: "waits for its turn",
+    Phase.UNREACHED: "cannot reach the cluster or a host",
+    Phase.APPROVAL: "waits for approval",
+    Phase.BY_HAND: "waits for work on a host",
+    Phase.PAUSED: "paused",
+    Phase.FAILED: "failed",
+    Phase.STOPPED: "aborted",
+    Phase.DONE: "done",
+}
+"""A task in a list."""
 
 _WAITS = {
     WaitKind.APPROVAL: Phase.APPROVAL,

@@ -22,6 +22,7 @@ from shardlift.model import (
     UpgradePathStatus,
     WaitKind,
 )
+from shardlift.model.policy import next_opening, open_at
 from shardlift.model.time_series import TimeSeries
 from shardlift.planning.estimates.eta import Eta, eta
 from shardlift.releases.packages import config_of, unit_of
@@ -57,7 +58,8 @@ class Standing:
     """`task`: the cluster's newest one, or one that is `superseded`. `target`: its release, None if that is unknown.
 
     `path`: the upgrade path that runs, or that of the task. `newer`: the newest release that one upgrade leads to.
-    `units`: the unit of each node, if Shardlift has found them on the hosts.
+    `units`: the unit of each node, if Shardlift has found them on the hosts. `reference`: the short name of `target`,
+    if a command would find the same image by it; only for a task that was ended early.
     """
 
     cluster: Cluster
@@ -70,6 +72,7 @@ class Standing:
     series: TimeSeries = field(default_factory=TimeSeries)
     superseded: bool = False
     units: Mapping[str, str] = field(default_factory=dict)
+    reference: str = ""
 
     @cached_property
     def phase(self) -> Phase:
@@ -77,7 +80,8 @@ class Standing:
         if self.cluster.status is not ClusterStatus.AVAILABLE:
             return Phase.INCOMPLETE
         if task is not None and task.status is TaskStatus.RUNNING:
-            return phase_of(task)
+            early = phase_of(task) is Phase.RUNS and task.begun_at is None and self.opens_at is not None
+            return Phase.WINDOW if early else phase_of(task)
         between = task is None or task.status is TaskStatus.SUCCESS or (path is not None and not path.begun)
         left = path is not None and path.status is UpgradePathStatus.RUNNING and path.begun < len(path.hops)
         if path is not None and left and between and not self.superseded:
@@ -85,6 +89,14 @@ class Standing:
             return Phase.PATH_BLOCKED if blocked else Phase.PATH_WAITS
         phase = Phase.NONE if task is None else phase_of(task)
         return Phase.STOPPED if phase is Phase.FAILED and self.superseded else phase
+
+    @property
+    def opens_at(self) -> datetime | None:
+        """Return when the task's closed maintenance window opens, also before a runner has looked at a new task."""
+        task = self.task
+        if task is None or task.hold_until is not None or open_at(task.policy.windows, self.now):
+            return task.hold_until if task else None
+        return next_opening(task.policy.windows, self.now)
 
     @cached_property
     def trouble(self) -> Trouble | None:

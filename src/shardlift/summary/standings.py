@@ -25,6 +25,7 @@ from shardlift.planning.snapshots import LastSnapshots, last_snapshots
 from shardlift.service.service import Service
 from shardlift.service.tasks.upgrade_types import targets
 from shardlift.store.time_series import series_of
+from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing, last_turn
 from shardlift.watching.monitor import FRESH_S, OLD_S
 
@@ -75,6 +76,9 @@ async def of_cluster(
     task = task if superseded else newest
     await _ask(service, cluster, task, fresh_s)
     found = replace(_standing(service, _Releases(service), cluster, task), path=path, superseded=superseded)
+    if found.phase is Phase.STOPPED and (target := found.target) is not None:
+        same = image_of(service, cluster, target.reference) == target
+        found = replace(found, reference=target.reference if same else "")
     if found.trouble is not None:
         with suppress(ShardliftError):  # without the key, the summary says that the cluster cannot be asked
             found = replace(found, units=service.adoption.units(cluster))
@@ -121,6 +125,18 @@ def image_of(service: Service, cluster: Cluster, image_id: str) -> Image | None:
     with suppress(ShardliftError):
         return service.backend.target(cluster, image_id)
     return None
+
+
+async def elected(service: Service, standing: Standing) -> str | None:
+    """Return the name of the elected master. None while there is none, or while nobody knows."""
+
+    async def ask(_last: str | None) -> str | None:
+        async with service.backend.engine(standing.cluster) as engine:
+            return await engine.elected()
+
+    if standing.seen.health is None:
+        return None
+    return await service.monitor.kept(("elected", standing.cluster.id), ask, 1)
 
 
 async def survey(service: Service, standing: Standing) -> Survey | None:

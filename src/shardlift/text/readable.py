@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 
 _KIB = 1024
 _ENGINES = {"opensearch": "OpenSearch", "elasticsearch": "Elasticsearch"}
+_TIERS = 3  # a node with so many tiers is simply a data node
 _NAMES_SHOWN, _EACH_MAX = 5, 3
 _SHORT_S, _MINUTE_S, _HOUR_S, _DAY_S = 10, 60, 3600, 86_400
 
@@ -57,6 +58,14 @@ def some(names: Sequence[str]) -> str:
 def image_name(image: Mapping[str, object]) -> str:
     """Return version and name, because several images can have one version: `opensearch:2.19.4 (2.19.4_1.0.0_1124)`."""
     return f"{image['reference']} ({image['name']})"
+
+
+def main_roles(roles: Sequence[str]) -> str:
+    """Return the roles that matter for a rolling upgrade. The others only count for a node that has none of them."""
+    tiers = [role.removeprefix("data_") for role in roles if role.startswith("data_")]
+    data = ["data"] if "data" in roles or len(tiers) >= _TIERS else tiers
+    master = ["master"] if {"master", "cluster_manager"} & {*roles} else []
+    return ", ".join([*data, *master] or [role for role in roles if role in {"ingest", "ml"}]) or "coordinating"
 
 
 def moment(text: object) -> str | None:

@@ -37,7 +37,7 @@ async def paste_all(books: Books, target: str, home: Path, monkeypatch: pytest.M
             while (task := await asyncio.to_thread(shown, home, task_id)) is None or task["status"] == "RUNNING":
                 assert time.monotonic() < end_s, task and task["blocked_by"]
                 if task is not None and (task["waits"] or {"kind": ""})["kind"] == "host":
-                    text = await asyncio.to_thread(command, home, "task", "show", task_id)
+                    text = await asyncio.to_thread(command, home, "task", "show", task_id, "--verbose")
                     for name, line in _PRINTED.findall(text):
                         if name not in done:
                             print(name, line)

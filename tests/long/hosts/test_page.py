@@ -62,7 +62,7 @@ def test_an_upgrade_over_ssh_by_clicks(
         press(page, "Back")
         press(page, "Start the upgrade")
 
-        see("look at its first new node", UPGRADE_S)
+        see("approval: the canary", UPGRADE_S)
         assert sorted(versions_of(books)) == ["2.19.4", "2.19.4", "3.4.0"]
         expect(page.locator("#approval")).to_contain_text("Warnings in its log")
         expect(page.locator("#log")).to_contain_text("INFO")

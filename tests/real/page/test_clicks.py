@@ -89,7 +89,7 @@ def test_an_upgrade_by_clicks(site: Site, context: BrowserContext, tmp_path: Pat
     site.create("shelf")
     page = site.sign_in(context)
     plan_and_start(page)
-    see(page, "look at its first new node")
+    see(page, "approval: the canary")
     assert sorted(versions(site, "books")) == [*["2.19.4"] * 5, "3.4.0"]
     (new,) = (one for one in site.ask("GET", "clusters/books")["nodes"] if one["version"] == "3.4.0")
     expect(page.locator("#approval")).to_contain_text(new["url"])
@@ -141,7 +141,7 @@ def test_a_window_needs_nobody_and_a_node_that_is_down_does(site: Site, context:
     press(page, "Update the plan")
     assert "at once" not in page.locator("#plan").inner_text()
     press(page, "Start the upgrade")
-    see(page, "books continues by itself on")
+    see(page, "books begins by itself on")
     expect(fact(page, "Must you act?")).to_have_text("No")
     assert page.locator(".btn.main").count() == 0
     press(page, "More")

@@ -8,7 +8,9 @@ from typing import Annotated
 import typer
 
 from shardlift.cli.connection.session import client_of
-from shardlift.cli.display.output import AsJson, print_fields, print_json, print_table, say
+from shardlift.cli.display.layout import Sheet
+from shardlift.cli.display.output import AsJson, print_fields, print_json, say, stdout
+from shardlift.cli.display.summary import release_of
 from shardlift.cli.options.completion import cluster_names
 from shardlift.cli.options.login import (
     ApiKeyFile,
@@ -25,6 +27,7 @@ from shardlift.cli.options.login import (
     ssh_login,
 )
 from shardlift.text.printed import command
+from shardlift.text.readable import counted
 
 
 def adopt(
@@ -60,13 +63,14 @@ def adopt(
     if as_json:
         print_json(found)
         return
-    cluster, places = found["cluster"], found["places"]
-    rows = [
-        (node["name"], node["url"], node["zone"], ",".join(node["roles"]), places[node["name"]]["installed_as"],
-         places[node["name"]]["folders"].get("home", ""))
-        for node in cluster["nodes"]
-    ]  # fmt: skip
-    print_table(["NODE", "URL", "ZONE", "ROLES", "PACKAGE", "FOLDER"], rows, empty="this cluster has no nodes")
+    cluster = found["cluster"]
+    nodes = counted(len(cluster["nodes"]), "node")
+    sheet = Sheet(stdout())
+    sheet.headline("ok", f"Shardlift knows {name} now: {nodes} with {release_of(cluster)}. Nothing was changed there.")
+    if not ssh:
+        sheet.text("Without --ssh, you do the work on the hosts: upgrade it with --by-hand.", indent=2)
+    check = command("shardlift check {} --to VERSION", name if project is None else cluster["cluster_id"])
+    sheet.text("See whether it can be upgraded:").command(check).print()
     reached = found.get("reached", len(cluster["nodes"]) - len(found["silent"]))  # an older server does not say it
     if reached <= 1 < len(cluster["nodes"]):
         say(
@@ -75,10 +79,6 @@ def adopt(
         )
     if with_comma := [node["name"] for node in cluster["nodes"] if "," in node["name"]]:
         say(f"the node {with_comma[0]!r} has a comma in its name: clients of the CSS API will take it for two nodes")
-    say(f"Shardlift now knows this {cluster['engine']}:{cluster['version']} as {name}; nothing was changed there")
-    check = command("shardlift check {} --to IMAGE", name)
-    upgrade = command("shardlift upgrade {} --to IMAGE" if ssh else "shardlift upgrade {} --to IMAGE --by-hand", name)
-    say(f"next: `{check}`, then `{upgrade}`")
 
 
 def inspect(

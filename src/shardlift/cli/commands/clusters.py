@@ -14,10 +14,11 @@ from shardlift.cli.commands.hooks import hook, hook_fields
 from shardlift.cli.commands.upgrade_paths import upgrade_path_words
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import client_of
+from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.operations import finished
-from shardlift.cli.display.output import AsJson, print_fields, print_json, print_table, say
+from shardlift.cli.display.output import AsJson, print_json, print_table, say, stdout
 from shardlift.cli.display.questions import at_terminal, confirm_name
-from shardlift.cli.display.summary import print_summary
+from shardlift.cli.display.summary import add_next_steps, add_summary, release_of
 from shardlift.cli.options.common import ROLES, ClusterRef, types_of
 from shardlift.cli.options.simulation import Data, Indices, Replicas, Speed, simulation_of
 from shardlift.errors import BusyError, NotFoundError, ShardliftError, UsageError
@@ -25,11 +26,17 @@ from shardlift.hosts.kinds import kind_of
 from shardlift.model import EngineKind, InstanceType, Strategy
 from shardlift.model.values import listed
 from shardlift.text.printed import command
-from shardlift.text.readable import moment
+from shardlift.text.readable import counted, main_roles, moment
 
 app = typer.Typer(no_args_is_help=True)
 
 _LIST_PAGE = 1000
+_HOSTS = {
+    "local": "this machine",
+    "sim": "simulated",
+    "ssh": "Shardlift works on them over SSH",
+    "adopted": "you or your program work on them",
+}
 
 Project = Annotated[str | None, typer.Option(help="Project, by name or id; by default the profile's.")]
 
@@ -80,7 +87,15 @@ def create(
     }
     client = client_of(context)
     made = finished(client, client.post("clusters", body=body, project=project))
-    _show(client, client.get("clusters", made["cluster_id"]), as_json=as_json)
+    cluster = client.get("clusters", made["cluster_id"], states=as_json)
+    if as_json:
+        _show(client, cluster, as_json=True)
+        return
+    kind = "node" if kind_of(cluster["driver"]).real else "simulated node"
+    sheet = Sheet(stdout())
+    sheet.headline("ok", f"{cluster['name']} runs {release_of(cluster)} on {counted(len(cluster['nodes']), kind)}.")
+    show_it = command("shardlift cluster show {}", name if project is None else made["cluster_id"])
+    sheet.text("See its nodes and their addresses:").command(show_it).print()
 
 
 @app.command("role")
@@ -116,12 +131,12 @@ def list_(context: typer.Context, project: Project = None, as_json: AsJson = Fal
     clusters.sort(key=lambda one: (_now(one)["urgency"], one["name"]))
     twins = len({one["name"] for one in clusters}) < len(clusters)  # in several projects: only the id tells them apart
     rows = [
-        (one["name"], *[one["cluster_id"]] * twins, f"{one['engine']}:{one['version']}", len(one["nodes"]),
+        (one["name"], *[one["cluster_id"]] * twins, release_of(one), len(one["nodes"]),
          _now(one)["text"])
         for one in clusters
     ]  # fmt: skip
     columns = ["NAME", *["ID"] * twins, "VERSION", "NODES", "NOW"]
-    print_table(columns, rows, empty="no cluster yet; `shardlift cluster create` makes one")
+    print_table(columns, rows, empty="no cluster yet; `shardlift cluster adopt` adds one", drop=("NODES", "VERSION"))
 
 
 def _now(cluster: Document) -> Document:
@@ -197,32 +212,40 @@ def _show(client: Client, cluster: Document, *, as_json: bool) -> None:
     if as_json:
         print_json(cluster | {"route": route})
         return
-    images = {image["image_id"]: image["name"] for image in client.get("images")["images"]}
     projects: dict[str, str] = {}
     with suppress(ShardliftError):  # only administrators may list them
         projects = {project["project_id"]: project["name"] for project in client.get("projects")["projects"]}
-    hook = "; ".join(f"{key} {value}" for key, value in hook_fields(cluster["traffic_hook"]).items())
-    always = {
-        "name": cluster["name"],
-        "id": cluster["cluster_id"],
-        "project": projects.get(cluster["project_id"], cluster["project_id"]),
-        "version": f"{cluster['engine']}:{cluster['version']}",
-        "image": images.get(cluster["image_id"], cluster["image_id"]),
-        "driver": cluster["driver"],
+    hook = "; ".join(f"{key} {value}" for key, value in hook_fields(cluster["traffic_hook"]).items() if value)
+    summary, spares, sheet = cluster.get("summary"), cluster["spares"] or [], Sheet(stdout())
+    fields = {
+        "name": None if summary else cluster["name"],
+        "version": release_of(cluster),
+        "hosts": _HOSTS.get(cluster["driver"], cluster["driver"]),
         "strategy": cluster["strategy"],
-    }
-    spares = cluster["spares"] or []
-    sometimes = {
         "upgrade path": upgrade_path_words(route) if route else None,
-        "spares": ", ".join(node["name"] for node in spares),
+        "spares": [node["name"] for node in spares],
         "traffic hook": hook,
-        "created": moment(cluster["created_at"]),
+        "project": projects.get(cluster["project_id"]) if len(projects) > 1 else None,
+        "known since": moment(cluster["created_at"]),
+        "id": cluster["cluster_id"],
     }
-    print_summary(cluster.get("summary"), facts=True, but=command("shardlift cluster show {}", cluster["name"]))
-    print_fields(always | {name: value for name, value in sometimes.items() if value})
+    here = cluster["driver"] == "local"  # elsewhere, the number of a process helps nobody
     rows = [
-        (node["name"], node["url"], node["zone"], ",".join(node["roles"]) or "default", node["version"] or "no answer",
-         node["pid"])
+        (node["name"], node["url"], node["zone"], main_roles(node["roles"]) if node["roles"] else "",
+         node["pid"] if here and node["pid"] else None, node["version"] or "no answer")
         for node in (*cluster["nodes"], *spares)
     ]  # fmt: skip
-    print_table(["NODE", "URL", "ZONE", "ROLES", "VERSION", "PID"], rows, empty="this cluster has no nodes")
+    if summary:
+        add_summary(sheet, summary).blank()
+    sheet.fields(fields, indent=2).blank()
+    sheet.table(["NODE", "URL", "ZONE", "ROLES", "PID", "VERSION"], rows, drop=("ROLES", "ZONE", "PID"), indent=2)
+    this = command("shardlift cluster show {}", cluster["name"])
+    add_next_steps(sheet.blank(), summary, _task_of(client, cluster), but=this).print()
+
+
+def _task_of(client: Client, cluster: Document) -> Document:
+    """Return how commands name the task that the summary is about. Empty if there is none."""
+    if _now(cluster).get("phase", "none") not in {"none", "done"}:
+        with suppress(ShardliftError):  # an older server does not say it
+            return client.get("clusters", cluster["cluster_id"], "status")
+    return {}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Annotated
 
@@ -9,16 +10,18 @@ import typer
 
 from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import client_of
-from shardlift.cli.display.output import AsJson, print_fields, print_json, print_table
+from shardlift.cli.display.layout import Sheet
+from shardlift.cli.display.output import AsJson, print_json, print_table, stdout
 from shardlift.cli.options.common import ClusterRef
 from shardlift.errors import NotFoundError
 from shardlift.model import SnapshotState
 from shardlift.text.printed import command
-from shardlift.text.readable import moment
+from shardlift.text.readable import counted, moment
 
 app = typer.Typer(no_args_is_help=True)
 
 _LOOK_S = 1.0
+_STATES: Mapping[str, str] = {SnapshotState.RUNNING: "in progress", SnapshotState.SUCCESS: "complete"}
 
 
 @app.command("create")
@@ -40,7 +43,10 @@ def create(
     while taken["state"] == SnapshotState.RUNNING and not no_wait:  # the engine ends each snapshot
         client.sleep(_LOOK_S)
         taken = _found(taken, client.get("clusters", cluster, "snapshots")["snapshots"])
-    _print(taken, as_json=as_json)
+    if as_json:
+        print_json(taken)
+    else:
+        _answer(taken, cluster)
     if taken["state"] in {SnapshotState.PARTIAL, SnapshotState.FAILED}:
         raise typer.Exit(1)
 
@@ -52,12 +58,9 @@ def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) 
     if as_json:
         print_json(found)
         return
-    rows = [
-        (one["name"], one["state"], len(one["indices"]), one["failed_shards"], moment(one["started_at"]))
-        for one in found["snapshots"]
-    ]
+    rows = [(one["name"], moment(one["started_at"]), len(one["indices"]), _state(one)) for one in found["snapshots"]]
     empty = f"no snapshots: `{command('shardlift snapshot create {}', cluster)}` takes one"
-    print_table(["NAME", "STATE", "INDICES", "FAILED SHARDS", "STARTED"], rows, empty=empty)
+    print_table(["NAME", "STARTED", "INDICES", "STATE"], rows, empty=empty, drop=("INDICES",))
 
 
 @app.command("delete")
@@ -69,11 +72,10 @@ def delete(
 ) -> None:
     """Delete a snapshot. If it is still running, stop it first."""
     client_of(context).delete("clusters", cluster, "snapshots", snapshot)
-    gone = {"snapshot": snapshot, "status": "deleted"}
     if as_json:
-        print_json(gone)
+        print_json({"snapshot": snapshot, "status": "deleted"})
     else:
-        print_fields(gone)
+        Sheet(stdout()).headline("ok", f"The snapshot {snapshot} is deleted.").print()
 
 
 def _found(wanted: Document, listed: list[Document]) -> Document:
@@ -83,9 +85,21 @@ def _found(wanted: Document, listed: list[Document]) -> Document:
     raise NotFoundError(f"another client deleted snapshot {wanted['name']} while it ran", remedy="take another one")
 
 
-def _print(snapshot: Document, *, as_json: bool) -> None:
-    if as_json:
-        print_json(snapshot)
-        return
-    shown = snapshot | {name: moment(snapshot[name]) for name in ("started_at", "ended_at")}
-    print_fields({name: value for name, value in shown.items() if value not in ("", False)})
+def _answer(snapshot: Document, cluster: str) -> None:
+    sheet, name, state = Sheet(stdout()), snapshot["name"], snapshot["state"]
+    indices = f"{len(snapshot['indices'])} {'index' if len(snapshot['indices']) == 1 else 'indices'}"
+    if state == SnapshotState.RUNNING:
+        sheet.headline("running", f"The engine takes the snapshot {name} of {indices}.")
+        sheet.text("See whether it is complete:").command(command("shardlift snapshot list {}", cluster))
+    elif state == SnapshotState.SUCCESS:
+        sheet.headline("ok", f"The snapshot {name} is complete, with {indices}.")
+    else:
+        sheet.headline("trouble", f"The snapshot {name} is not complete: {_state(snapshot)}.")
+        sheet.text("See whether the cluster lacks shards:").command(command("shardlift status {}", cluster))
+    sheet.print()
+
+
+def _state(snapshot: Document) -> str:
+    missing = f"{snapshot['failed_shards']} of {counted(snapshot['shards'], 'shard')} missing"
+    words = _STATES.get(snapshot["state"], snapshot["state"].lower())
+    return f"{words}, {missing}" if snapshot["failed_shards"] else words

@@ -11,16 +11,18 @@ import typer
 from shardlift.cli.commands.reports import save_task_report
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import Session, client_of, next_step, session_of
-from shardlift.cli.display.output import AsJson, print_fields, print_json, print_table, say
-from shardlift.cli.display.progress import eta_words, state, took
-from shardlift.cli.display.summary import print_summary
+from shardlift.cli.display.layout import Sheet
+from shardlift.cli.display.naming import by_name
+from shardlift.cli.display.output import AsJson, print_json, say, stdout
+from shardlift.cli.display.status import say_who_works
+from shardlift.cli.display.summary import add_next_steps, fields_of
+from shardlift.cli.display.task import add_answer, policy_words, print_task, print_tasks
 from shardlift.cli.display.watch import INTERRUPTED, watch_task
 from shardlift.cli.options.common import ClusterRef, Gate, Verbose, Window, gates_of, windows_of
 from shardlift.cli.options.completion import cluster_names
-from shardlift.errors import NotFoundError, UsageError
-from shardlift.model import StepStatus, TaskStatus, UpgradePathStatus, commands_for
+from shardlift.errors import NotFoundError, ShardliftError, UsageError
+from shardlift.model import TaskStatus, UpgradePathStatus
 from shardlift.text.printed import command
-from shardlift.text.readable import image_name, moment, size
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -31,9 +33,6 @@ TaskId = Annotated[
     ),
 ]
 Watch = Annotated[bool, typer.Option("--watch", help="Show the progress until the task ends.")]
-
-_DONE_SHOWN = 10  # nodes
-_REACTIONS = {"on_breach", "wait_timeout_s"}  # what a closed gate does; all other gates are limits
 
 
 @app.command("list")
@@ -49,16 +48,9 @@ def list_(
     if as_json:
         print_json(page)
         return
-    rows = [
-        (task["task_id"], task["kind"], task["status"], f"{task['nodes_completed']}/{task['nodes_total']}",
-         task["strategy"], moment(task["created_at"]),
-         f"{task['route']['hop']}/{task['route']['hops_total']}" if task["route"] else "")
-        for task in page["tasks"]
-    ]  # fmt: skip
-    columns = ["ID", "KIND", "STATUS", "NODES", "STRATEGY", "CREATED", "HOP"]
-    print_table(columns, rows, empty="this cluster has no task yet")
-    for task in page["tasks"]:
-        _say_who_works(session_of(context), task)
+    print_tasks(page["tasks"], {image["image_id"]: image["version"] for image in client.get("images")["images"]})
+    for task in filter(_in_work, page["tasks"]):
+        say_who_works(session_of(context), task)
     with suppress(NotFoundError):
         route = client.get("clusters", cluster, "route")
         if route["status"] == UpgradePathStatus.RUNNING and route["waiting_for"]:
@@ -66,18 +58,35 @@ def list_(
 
 
 @app.command("show")
-def show(context: typer.Context, task: TaskId, as_json: AsJson = False) -> None:
-    """Show a task with the sub-steps of its newest nodes."""
+def show(
+    context: typer.Context,
+    task: TaskId,
+    verbose: Annotated[bool, typer.Option("--verbose", help="Show all nodes with all their sub-steps.")] = False,
+    as_json: AsJson = False,
+) -> None:
+    """Show how a task stands: one line for each node, and the sub-steps of the node that runs or has failed."""
     client = client_of(context)
-    found = client.get("tasks", task, summary=True)
-    print_task(client, found, as_json=as_json)
-    _say_who_works(session_of(context), found)
+    found = client.get("tasks", task, summary=as_json)
+    status = found if as_json else _status_of(client, found)
+    if as_json:
+        print_json(found)
+    else:
+        print_task(found, status, verbose=verbose)
+    if _in_work(found):
+        say_who_works(session_of(context), found if as_json else status)
 
 
-def _say_who_works(session: Session, task: Document) -> None:
-    """Without a server, a task is also RUNNING after its terminal has gone."""
-    if task["status"] == TaskStatus.RUNNING and not (task["paused"] and task["at_rest"]) and not session.served():
-        say(next_step(session, command("shardlift task watch {}", task["task_id"])))
+def _in_work(task: Document) -> bool:
+    return task["status"] == TaskStatus.RUNNING and not (task["paused"] and task["at_rest"])
+
+
+def _status_of(client: Client, task: Document) -> Document:
+    """Return how the task stands. Never fail: the request before this one may have changed something."""
+    with suppress(ShardliftError):
+        return client.get("tasks", task["task_id"], "status")
+    with suppress(ShardliftError):  # an older server has at most the summary
+        return client.get("tasks", task["task_id"], summary=True)
+    return task
 
 
 @app.command("watch")
@@ -100,8 +109,7 @@ def report(
 @app.command("pause")
 def pause(context: typer.Context, task: TaskId, as_json: AsJson = False) -> None:
     """Pause a task before its next node. The current node is finished first."""
-    client = client_of(context)
-    print_task(client, client.post("tasks", task, "pause"), as_json=as_json)
+    _answer(session_of(context), client_of(context).post("tasks", task, "pause"), as_json=as_json, hint=False)
 
 
 @app.command("resume")
@@ -110,7 +118,7 @@ def resume(
 ) -> None:
     """Resume a paused task."""
     begun = client_of(context).post("tasks", task, "resume")
-    raise typer.Exit(begin_or_watch(session_of(context), begun, watch=watch, as_json=as_json))
+    raise typer.Exit(begin_or_watch(session_of(context), begun, watch=watch, as_json=as_json, first="Resumed."))
 
 
 @app.command("approve")
@@ -119,7 +127,7 @@ def approve(
 ) -> None:
     """Approve the canary of a task: it takes shards, and the upgrade of the other nodes continues."""
     begun = client_of(context).post("tasks", task, "approve")
-    raise typer.Exit(begin_or_watch(session_of(context), begun, watch=watch, as_json=as_json))
+    raise typer.Exit(begin_or_watch(session_of(context), begun, watch=watch, as_json=as_json, first="Approved."))
 
 
 @app.command("policy")
@@ -150,8 +158,13 @@ def policy(
             "no change was requested", remedy="give --gate, --window, --no-gates, --no-windows or --no-canary"
         )
     change = {"canary": False if no_canary else None, "gates": gates, "windows": windows}
-    client = client_of(context)
-    print_task(client, client.patch("tasks", task, "policy", body=change), as_json=as_json)
+    changed = client_of(context).patch("tasks", task, "policy", body=change)
+    if as_json:
+        print_json(changed)
+        return
+    words = policy_words(changed["policy"]) or "no canary, gate or maintenance window"
+    when = "from the next node on" if changed["status"] == TaskStatus.RUNNING else "after its retry"
+    Sheet(stdout()).headline("ok", f"The task follows this policy {when}: {words}.").print()
 
 
 @app.command("retry")
@@ -160,7 +173,7 @@ def retry(
 ) -> None:
     """Retry a failed task, from the sub-step that failed."""
     begun = client_of(context).post("tasks", task, "retry")
-    raise typer.Exit(begin_or_watch(session_of(context), begun, watch=watch, as_json=as_json))
+    raise typer.Exit(begin_or_watch(session_of(context), begun, watch=watch, as_json=as_json, first="Retried."))
 
 
 @app.command("abort")
@@ -175,72 +188,31 @@ def abort(
         if watch_task(session, task, as_json=as_json) == INTERRUPTED:
             raise typer.Exit(INTERRUPTED)
     else:
-        print_task(client, ending, as_json=as_json)
-        if ending["status"] == TaskStatus.RUNNING:
-            say(next_step(session, command("shardlift task watch {}", task)))
+        _answer(session, ending, as_json=as_json, first="Aborted." if ending["status"] != TaskStatus.RUNNING else "")
 
 
-def begin_or_watch(session: Session, task: Document, *, watch: bool, as_json: bool) -> int:
-    """Show the task that has just begun, or follow it to its end. Return the exit code."""
+def begin_or_watch(session: Session, task: Document, *, watch: bool, as_json: bool, first: str = "") -> int:
+    """Say that the task has begun, or follow it to its end. Return the exit code. `first`: what let it continue."""
     if watch:
         return watch_task(session, task["task_id"], as_json=as_json, since=task["revision"])
-    print_task(session.client(), task, as_json=as_json)
-    say(next_step(session, command("shardlift task watch {}", task["task_id"])))
+    _answer(session, task, as_json=as_json, first=first, new=not first)
     return 0
 
 
-def print_task(client: Client, task: Document, *, as_json: bool) -> None:
+def _answer(
+    session: Session, task: Document, *, as_json: bool, first: str = "", new: bool = False, hint: bool = True
+) -> None:
+    """Say what is true now, and what happens next. A `new` task also says what it is, and its id."""
+    status = task if as_json else _status_of(session.client(), task)
     if as_json:
         print_json(task)
-        return
-    cluster = task["cluster_id"]
-    with suppress(NotFoundError):
-        cluster = client.get("clusters", cluster, states=False)["name"]
-    images = {image["image_id"]: image_name(image) for image in client.get("images")["images"]}
-    print_summary(task.get("summary"))
-    print_fields(task_fields(task, cluster, images.get(task["image_id"], task["image_id"])))
-    begun = [row for row in task["steps"] if row["status"] != StepStatus.WAITING]
-    done = [node for node in dict.fromkeys(row["node"] for row in begun) if node not in task["current_nodes"]]
-    hidden = set(done[:-_DONE_SHOWN])
-    rows = [
-        (row["node"], row["order"], row["name"], row["status"], took(row).removeprefix(", "), row["desc"])
-        for row in begun
-        if row["node"] not in hidden
-    ]
-    if hidden:
-        say(f"the sub-steps of {len(hidden)} earlier nodes are left out; --json has them")
-    print_table(["NODE", "ORDER", "SUB-STEP", "STATUS", "TOOK", "WHAT"], rows, empty="no sub-step has started yet")
-
-
-def task_fields(task: Document, cluster: str, image: str | None) -> dict[str, object]:
-    """Return the fields of a task that a person needs now."""
-    running, waits = task["status"] == TaskStatus.RUNNING, task["waits"]
-    always: dict[str, object] = {
-        "task": task["task_id"],
-        "cluster": cluster,
-        "kind": task["kind"],
-        "status": state(task),
-        "image": image,
-        "strategy": task["strategy"],
-        "nodes": f"{task['nodes_completed']} of {task['nodes_total']} done",
-    }
-    sometimes = {
-        "current nodes": task["current_nodes"],
-        "moved": size(task["bytes_moved"]),
-        "ETA": eta_words(task) if running and not task["at_rest"] else None,
-        "waits for": waits["reason"] if waits else None,
-        "you can run": commands_for(waits["actions"], waits["evidence"]) if waits else None,
-        "until": moment(task["hold_until"]),
-        "policy": _policy_words(task["policy"]),
-        "created": moment(task["created_at"]),
-        "ended": moment(task["ended_at"]),
-        "attempts": task["execute_times"] if task["execute_times"] > 1 else None,
-        "message": task["fail_message"],
-    }
-    return always | {name: value for name, value in sometimes.items() if value}
-
-
-def _policy_words(policy: Document) -> list[str]:
-    gates = [f"{name}={limit:g}" for name, limit in (policy["gates"] or {}).items() if name not in _REACTIONS]
-    breach = [f"on_breach={policy['gates']['on_breach']}"] if policy["gates"] else []
-    return [*(["canary"] if policy["canary"] else []), *gates, *breach, *(f"window {one}" for one in policy["windows"])]
+    else:
+        if not first and (status.get("summary") or {}).get("state") == "trouble":
+            first = "Accepted."  # the sentence is about the trouble then, and not about the request
+        sheet = add_answer(Sheet(stdout()), task, status, first)
+        if new:
+            what = fields_of(status.get("facts", ())).get("task")
+            sheet.fields({"task": what, "policy": policy_words(task["policy"]), "id": task["task_id"]}, indent=2)
+        add_next_steps(sheet, status.get("summary"), status).print()
+    if hint and task["status"] == TaskStatus.RUNNING:
+        say(next_step(session, by_name(command("shardlift task watch {}", task["task_id"]), status)))

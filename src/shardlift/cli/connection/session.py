@@ -201,6 +201,6 @@ def next_step(session: Session, command: str) -> str:
     if session.served():
         return f"follow it with `{command}`"
     return (
-        "no `shardlift serve` runs on this home, so the work goes on only while a terminal watches it. If none"
-        f" does, start a server, or run `{command}`, which does the work itself"
+        "no server runs on this home, so the work goes on only while a terminal watches it. If none does, start a"
+        f" server, or run `{command}`, which does the work itself"
     )

@@ -2,38 +2,48 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-
-from rich.text import Text
+from collections.abc import Iterable
 
 from shardlift.cli.connection.client import Document
-from shardlift.cli.display.output import print_fields, stdout
-from shardlift.text.printed import printable
+from shardlift.cli.display.layout import Sheet
+from shardlift.cli.display.naming import by_name
+from shardlift.text.readable import release_name
 
 
-def print_summary(summary: Document | None, *, facts: bool = False, steps: bool = True, but: str = "") -> None:
-    """Print the summary and an empty line. An older server sends none. `but`: leave out steps with this command."""
+def add_summary(sheet: Sheet, summary: Document, first: str = "") -> Sheet:
+    """Add the sentence and its detail. `first`: a sentence before them."""
+    sheet.headline(summary["state"], f"{first} {summary['sentence']}.".lstrip())
+    return sheet.text(summary["detail"], indent=2) if summary["detail"] else sheet
+
+
+def add_next_steps(sheet: Sheet, summary: Document | None, task: Document, *, but: str = "") -> Sheet:
+    """Add what an operator must do, each command on a line of its own. `but`: leave out steps with this command."""
     if summary is None:
-        return
-    console = stdout()
-    console.print(Text(printable(f"{summary['sentence']}."), style="bold"))
-    for line in filter(None, (summary["detail"], *(_next_steps(summary, but) if steps else ()))):
-        console.print(Text(printable(line)))
-    console.print()
-    if facts and summary["facts"]:
-        print_fields({one["label"]: ": ".join(filter(None, (one["answer"], one["why"]))) for one in summary["facts"]})
-        console.print()
+        return sheet
+    if summary["commands"]:
+        sheet.text("On the host:")
+    for line in summary["commands"]:
+        sheet.command(line)
+    steps = [one for one in summary["steps"] if not but or one["command"] != but]
+    for number, step in enumerate(steps, 1):
+        lead = f"{number}. " if len(steps) > 1 else ""
+        commands = list(filter(None, (step["command"], *(one["command"] for one in step["actions"]))))
+        sheet.text(step["title"] + ("" if step["text"] else ":" if commands else "."), lead=lead)
+        if step["text"]:
+            sheet.text(step["text"], indent=len(lead))
+        for line in commands:
+            sheet.command(by_name(line, task), indent=len(lead) + 2)
+    for action in summary["actions"]:
+        if action["main"] and action["command"]:
+            sheet.text(f"{action['label']}:").command(by_name(action["command"], task))
+    return sheet
 
 
-def _next_steps(summary: Document, but: str) -> Iterator[str]:
-    yield from _commands(summary["commands"], summary["actions"])
-    for number, step in enumerate((one for one in summary["steps"] if not but or one["command"] != but), 1):
-        yield f"{number}. {step['title']}"
-        yield step["text"] and f"   {step['text']}"
-        yield from _commands([step["command"]], step["actions"], all_of_them=True)
+def fields_of(facts: Iterable[Document]) -> dict[str, object]:
+    """Return facts as the fields of a sheet."""
+    return {one["label"].lower(): ", ".join(filter(None, (one["answer"], one["why"]))) for one in facts}
 
 
-def _commands(commands: Iterable[str], actions: Iterable[Document], *, all_of_them: bool = False) -> Iterator[str]:
-    """Yield each on a line of its own, so that people can copy it."""
-    offered = (one["command"] for one in actions if one["main"] or all_of_them)
-    return (f"   {one}" for one in (*commands, *offered) if one)
+def release_of(cluster: Document) -> str:
+    """Return `OpenSearch 3.8.0`."""
+    return release_name(f"{cluster['engine']}:{cluster['version']}")

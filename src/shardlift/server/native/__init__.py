@@ -4,7 +4,7 @@
 PARTS = tuple(
     f"{__name__}.{name}"
     for name in (
-        "tasks", "images", "clusters", "operations", "upgrade_paths", "existing", "moves", "reindexing", "snapshots",
-        "projects", "keys", "page_links", "nodes", "events", "groups", "reports",
+        "tasks", "status", "images", "clusters", "operations", "upgrade_paths", "existing", "moves", "reindexing",
+        "snapshots", "projects", "keys", "page_links", "nodes", "events", "groups", "reports",
     )
 )  # fmt: skip

@@ -25,11 +25,11 @@ from shardlift.server.web.views.buttons import Button
 from shardlift.server.web.views.choices import choices, in_a_terminal, next_node
 from shardlift.server.web.views.cluster import compared, marked, worth_reading
 from shardlift.server.web.views.history import LIMITS
-from shardlift.server.web.views.overview import needs_nothing
 from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.service import Service
 from shardlift.simulator import faults
 from shardlift.summary import standings, summaries
+from shardlift.summary.of_all import needs_nothing
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
 from shardlift.summary.wording import NOUNS, at_time

@@ -8,12 +8,13 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from shardlift.model import Cluster, Health, Image, TaskKind
+from shardlift.model import Cluster, Image, TaskKind
 from shardlift.summary.brief import brief
 from shardlift.summary.data import State
+from shardlift.summary.of_all import headline, needs_nothing
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing, Trouble
-from shardlift.summary.wording import count, release
+from shardlift.summary.wording import release
 
 ROWS_MAX, _PAGE = 50, 100
 # The filters by their name in the URL: their icon, their words, and the states that they show.
@@ -106,7 +107,7 @@ def overview(
     asked = query.get("page", "")
     page = min(max(int(asked[:9]) if asked.isdecimal() else 1, 1), pages)
     return Overview(
-        headline=_headline(counts, len(standings), "you" if may_act else "an operator"),
+        headline=headline(standings, may_act=may_act),
         state=min(states, key=_URGENCY.index, default=State.OK),
         total=len(standings),
         counts=counts,
@@ -120,23 +121,6 @@ def overview(
 
 def _searched(cluster: Cluster, projects: Mapping[str, str]) -> str:
     return f"{cluster.name} {cluster.engine} {cluster.version} {projects.get(cluster.project_id, '')}".lower()
-
-
-def _headline(counts: Mapping[str, int], total: int, you: str) -> str:
-    said = {"failed": ("is in trouble", "are in trouble"), "you": (f"waits for {you}", f"wait for {you}")}
-    if not counts.keys() & said.keys():
-        said = {"running": ("is in work", "are in work"), "unknown": ("has not answered yet", "have not answered yet")}
-    parts = [(counts[name], forms[counts[name] > 1]) for name, forms in said.items() if name in counts]
-    if not parts:
-        none = "Your cluster needs nothing" if total == 1 else f"None of {total} clusters needs anything"
-        return f"{none}, and {counts['new']} can be upgraded" if "new" in counts and total > 1 else none
-    first = f"{parts[0][0]} of {count(total, 'cluster')} {parts[0][1]}"
-    return ", and ".join((first, *(f"{number} {words}" for number, words in parts[1:])))
-
-
-def needs_nothing(one: Standing) -> bool:
-    green = one.seen.health is not None and one.seen.health.status is Health.GREEN
-    return one.state in {State.UPGRADABLE, State.OK} and green and not one.is_mixed
 
 
 def _groups(standings: Sequence[Standing]) -> tuple[Group, ...]:

@@ -1,0 +1,40 @@
+"""`shardlift status`: how all clusters stand, or one."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from shardlift.cli.connection.session import session_of
+from shardlift.cli.display.output import AsJson, print_json
+from shardlift.cli.display.status import print_all, print_cluster, say_who_works
+from shardlift.cli.options.completion import cluster_names
+
+
+def status(
+    context: typer.Context,
+    cluster: Annotated[
+        str | None, typer.Argument(help="Name or id of a cluster. By default all.", autocompletion=cluster_names)
+    ] = None,
+    everything: Annotated[
+        bool, typer.Option("--all", help="List each cluster or node, also those that need nothing.")
+    ] = False,
+    as_json: AsJson = False,
+) -> None:
+    """Show how all clusters stand, the most urgent first, or one cluster with its nodes. Changes nothing."""
+    session = session_of(context)
+    client = session.client()
+    found = (
+        client.get("status", all=everything or as_json)
+        if cluster is None
+        else client.get("clusters", cluster, "status")
+    )
+    if as_json:
+        print_json(found)
+    elif cluster is None:
+        print_all(found)
+    else:
+        print_cluster(found, everything=everything)
+        if found["task_id"] and found["summary"]["state"] in {"running", "waiting"}:
+            say_who_works(session, found)

@@ -1,0 +1,91 @@
+"""The views of `shardlift status`. The server has made all sentences."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+
+from rich.text import Text
+
+from shardlift.cli.connection.client import Document
+from shardlift.cli.connection.session import Session, next_step
+from shardlift.cli.display.layout import Sheet
+from shardlift.cli.display.naming import by_name
+from shardlift.cli.display.output import say, stdout
+from shardlift.cli.display.summary import add_next_steps, add_summary, fields_of
+from shardlift.text.printed import command, printable
+
+NODES_MAX = 20  # with more, nodes that are alike share a line
+_ALIKE_MAX = 3
+_COLUMNS = ("NODE", "ZONE", "ROLES", "VERSION", "HEAP", "DISK", "NOW")
+
+
+def print_all(found: Document) -> None:
+    """Print one line for each cluster that the server has named."""
+    sheet = Sheet(stdout()).text(f"{found['sentence']}.", style="bold").blank()
+    names, rows = Counter(one["name"] for one in found["clusters"]), []
+    for one in found["clusters"]:
+        state = one["now"]["state"]
+        odd = state in {"ok", "upgradable"} and not one["needs_nothing"]  # such as a yellow one
+        twin = f" (id {one['cluster_id']})" if names[one["name"]] > 1 else ""  # another project has the name too
+        name = Text.assemble(sheet.mark("warn" if odd else state), " ", printable(one["name"]))
+        rows.append((name, one["now"]["text"] + twin))
+    sheet.table(("", ""), rows)
+    if found["others"]:
+        sheet.text(f"{found['others']} (--all lists them)", lead=Text.assemble(sheet.mark("ok"), " "))
+    if not found["total"]:
+        sheet.text("Let it know one. That changes nothing there:").command("shardlift cluster adopt NAME URL")
+    elif found["clusters"] and (first := found["clusters"][0])["now"]["state"] in {"trouble", "needs_operator"}:
+        sure = names[first["name"]] == 1 and not first["name"].startswith("-")
+        sheet.blank().text("See what to do:")
+        sheet.command(command("shardlift status {}", first["name"] if sure else first["cluster_id"]))
+    sheet.print()
+
+
+def print_cluster(found: Document, *, everything: bool) -> None:
+    """Print the sentence, the facts, the nodes and the next command."""
+    sheet = add_summary(Sheet(stdout()), found["summary"]).blank().fields(fields_of(found["facts"]), indent=2).blank()
+    nodes = found["nodes"]
+    groups = [[node] for node in nodes] if everything or len(nodes) <= NODES_MAX else _grouped(nodes)
+    zoned = len({node["zone"] for node in nodes}) > 1
+    sheet.table(_COLUMNS, [_row(sheet, group, zoned=zoned) for group in groups], drop=("ROLES", "ZONE"), indent=2)
+    if len(groups) < len(nodes):
+        sheet.text("--all lists each node.", indent=2, style="dim")
+    add_next_steps(sheet.blank(), found["summary"], found).print()
+
+
+def say_who_works(session: Session, task: Document) -> None:
+    """Without a server, a task also counts as running after its terminal has gone."""
+    if not session.served():
+        say(next_step(session, by_name(command("shardlift task watch {}", task["task_id"]), task)))
+
+
+def _grouped(nodes: Sequence[Document]) -> list[list[Document]]:
+    """Return those first that differ. A few nodes that are alike keep their names."""
+    alike: dict[object, list[Document]] = {}
+    for node in nodes:
+        alike.setdefault((node["roles"], node["version"], node["now"]), []).append(node)
+    groups = [part for group in alike.values() for part in ([[one] for one in group] if _named(group) else [group])]
+    return sorted(groups, key=lambda group: (group[0]["state"] is None, len(group) > 1))
+
+
+def _named(group: Sequence[Document]) -> bool:
+    return len(group) <= (_ALIKE_MAX if group[0]["state"] is None else NODES_MAX // 2)
+
+
+def _row(sheet: Sheet, group: Sequence[Document], *, zoned: bool) -> tuple[object, ...]:
+    first, zones = group[0], sorted({node["zone"] for node in group})
+    return (
+        first["name"] if len(group) == 1 else f"{len(group)} nodes",
+        "" if not zoned else zones[0] if len(zones) == 1 else f"{len(zones)} zones",
+        first["roles"],
+        first["version"],
+        _percent(node["heap_percent"] for node in group),
+        _percent(node["disk_percent"] for node in group),
+        Text(printable(first["now"]), sheet.mark(first["state"]).style if first["state"] else ""),
+    )
+
+
+def _percent(values: Iterable[int | None]) -> str:
+    known = [one for one in values if one is not None]
+    return "" if not known else f"{known[0]:>2} %" if min(known) == max(known) else f"{min(known)}-{max(known)} %"

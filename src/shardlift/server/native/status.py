@@ -1,0 +1,141 @@
+"""How all clusters, one cluster or one task stand: what `shardlift status` shows."""
+
+# ruff: noqa: FAST003  # the path parameters are those of the dependencies, which ruff does not follow across modules
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from fastapi import APIRouter, Query
+from pydantic import Field
+
+from shardlift.access.rights import Right, may, serves
+from shardlift.server.auth.callers import Caller
+from shardlift.server.native.access import OfCluster, OfTask, SignedIn, ref_of
+from shardlift.server.native.schemas import Document, FactDocument, NowDocument, StateName, SummaryDocument, Text
+from shardlift.server.native.summaries import now_of
+from shardlift.summary import standings, summaries
+from shardlift.summary.of_all import counted, headline, needs_nothing
+from shardlift.summary.standing import Standing
+from shardlift.summary.status import facts, node_lines
+from shardlift.watching.monitor import OLD_S
+
+router = APIRouter(prefix="/api/v1", tags=["native"])
+
+_NAMED_MAX = 5  # clusters that need nothing
+# A few clusters are asked each time. For many, the readings count that a server takes each minute anyway.
+_FRESH_EACH_S, _FRESH_MAX_S, _FRESH_S = 0.3, OLD_S - 3, 1.0
+
+
+class ClusterLine(Document):
+    """A cluster in the list."""
+
+    cluster_id: str = Field(description="Cluster id")
+    project_id: str = Field(description="Project that it belongs to")
+    name: str = Field(description="Cluster name")
+    needs_nothing: bool = Field(description="Whether it is green and idle, and runs one version")
+    now: NowDocument = Field(description="How it stands, in one line")
+
+
+class AllStatus(Document):
+    """How all clusters stand."""
+
+    sentence: str = Field(description="The result in one sentence for people, without its full stop")
+    total: int = Field(description="How many clusters there are")
+    clusters: list[ClusterLine] = Field(description="The most urgent first")
+    others: str = Field(description="A line for people about those that are left out; empty if none is")
+
+
+class NodeLineDocument(Document):
+    """A node as it is now."""
+
+    name: str = Field(description="Node name")
+    zone: str = Field(description="Zone; empty if unknown")
+    roles: str = Field(description="Its main roles, for people")
+    version: str | None = Field(description="Version that it reports; null while it is not in the cluster")
+    heap_percent: int | None = Field(description="Heap used; null if unknown")
+    disk_percent: int | None = Field(description="Disk used; null if unknown")
+    elected: bool = Field(description="Whether it is the elected master")
+    state: StateName | None = Field(description="As that of a summary; null unless it is in work or needs a person")
+    now: Text = Field(description="What it does, for people; empty for a node that simply runs")
+
+
+class Status(Document):
+    """How a cluster or a task stands, with the proof."""
+
+    cluster_id: str = Field(description="Cluster id")
+    name: str = Field(description="Cluster name")
+    task_id: str | None = Field(description="The task; for a cluster, its newest one. null for none")
+    ref: str | None = Field(description="What names that task in a command now: the cluster's name, or else its id")
+    summary: SummaryDocument = Field(description="The result, and the next steps")
+    facts: list[FactDocument] = Field(description="Health, clients and task, as far as they are known")
+    nodes: list[NodeLineDocument] = Field(description="The cluster's nodes, and then its other members")
+
+
+@router.get("/status", summary="How all clusters stand")
+@serves(Right.READ)
+async def status_of_all(
+    caller: SignedIn,
+    *,
+    everything: Annotated[bool, Query(alias="all", description="Whether to list many that need nothing too")] = True,
+) -> AllStatus:
+    """A reading is at most 0.3 seconds old for each cluster in the list, and never older than a minute."""
+    clusters = (await caller.service.clusters(caller.scope)).items
+    found = await standings.of_clusters(caller.service, clusters, min(_FRESH_EACH_S * len(clusters), _FRESH_MAX_S))
+    quiet = [] if everything else [one for one in found if needs_nothing(one)]
+    folds = len(quiet) > _NAMED_MAX
+    named = [one for one in found if not (folds and needs_nothing(one))]
+    named.sort(key=lambda one: (needs_nothing(one), one.urgency, one.cluster.name))
+    return AllStatus(
+        sentence=headline(found, may_act=may(Right.RUN_TASKS)),
+        total=len(found),
+        clusters=list(map(_line, named)),
+        others=counted(quiet, more=bool(named)) if folds else "",
+    )
+
+
+def _line(one: Standing) -> ClusterLine:
+    cluster = one.cluster
+    return ClusterLine(
+        cluster_id=cluster.id,
+        project_id=cluster.project_id,
+        name=cluster.name,
+        needs_nothing=needs_nothing(one),
+        now=now_of(one),
+    )
+
+
+@router.get("/clusters/{cluster}/status", summary="How a cluster and its nodes stand")
+@serves(Right.READ)
+async def status_of_cluster(found: OfCluster) -> Status:
+    """It asks only the cluster, and none of its hosts."""
+    standing = await standings.of_cluster(found.service, found.cluster, fresh_s=_FRESH_S)
+    return await _status(found, standing, of_task=False)
+
+
+@router.get("/tasks/{task_id}/status", summary="How a task and the nodes of its cluster stand")
+@serves(Right.READ)
+async def status_of_task(caller: SignedIn, task: OfTask) -> Status:
+    """Also for a task that has ended."""
+    cluster = await caller.service.cluster(task.cluster_id)
+    return await _status(caller, await standings.of_cluster(caller.service, cluster, task, _FRESH_S), of_task=True)
+
+
+async def _status(caller: Caller, standing: Standing, *, of_task: bool) -> Status:
+    service, cluster, task = caller.service, standing.cluster, standing.task
+    may_act, may_rebuild = may(Right.RUN_TASKS), may(Right.REBUILD_INDICES)
+    if of_task or not standing.is_idle:
+        records = [] if task is None else await summaries.records_of(service, task)
+        summary = await summaries.of_work(service, standing, may_act=may_act, may_rebuild=may_rebuild, records=records)
+    else:
+        records, summary = [], await summaries.of_cluster(service, standing, may_act=may_act, may_rebuild=may_rebuild)
+    nodes = node_lines(standing, await standings.elected(service, standing))
+    return Status(
+        cluster_id=cluster.id,
+        name=cluster.name,
+        task_id=None if task is None else task.id,
+        ref=None if task is None else await ref_of(caller, task, cluster.name),
+        summary=SummaryDocument.model_validate(summary),
+        facts=[FactDocument.model_validate(one) for one in facts(standing, records, of_task=of_task)],
+        nodes=[NodeLineDocument.model_validate(one) for one in nodes],
+    )

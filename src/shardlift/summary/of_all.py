@@ -1,0 +1,46 @@
+"""How all clusters stand, in one sentence."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+
+from shardlift.model import Health
+from shardlift.summary.data import State
+from shardlift.summary.standing import Standing
+from shardlift.summary.wording import count
+
+
+def headline(standings: Sequence[Standing], *, may_act: bool) -> str:
+    """Return how many need a person, or else how many are in work."""
+    states, total, you = Counter(one.state for one in standings), len(standings), "you" if may_act else "an operator"
+    urgent = (
+        (states[State.TROUBLE], "is in trouble", "are in trouble"),
+        (states[State.NEEDS_OPERATOR], f"waits for {you}", f"wait for {you}"),
+    )
+    calm = (
+        (states[State.RUNNING] + states[State.WAITING], "is in work", "are in work"),
+        (states[State.UNKNOWN], "has not answered yet", "have not answered yet"),
+    )
+    for kinds in (urgent, calm):
+        if parts := [(number, one if number == 1 else many) for number, one, many in kinds if number]:
+            first = f"{parts[0][0]} of {count(total, 'cluster')} {parts[0][1]}"
+            return ", and ".join((first, *(f"{number} {words}" for number, words in parts[1:])))
+    if total <= 1:
+        return "Your cluster needs nothing" if total else "Shardlift knows no cluster yet"
+    newer = states[State.UPGRADABLE]
+    return f"None of {total} clusters needs anything{f', and {newer} can be upgraded' if newer else ''}"
+
+
+def needs_nothing(one: Standing) -> bool:
+    """Return whether a list may count the cluster instead of naming it."""
+    green = one.seen.health is not None and one.seen.health.status is Health.GREEN
+    return one.state in {State.UPGRADABLE, State.OK} and green and not one.is_mixed
+
+
+def counted(quiet: Sequence[Standing], *, more: bool) -> str:
+    """Return the line for several clusters that need nothing. `more`: others stand above it."""
+    if not more:
+        return f"All {len(quiet)} are green"
+    newer = sum(one.state is State.UPGRADABLE for one in quiet)
+    return f"{len(quiet)} more are green{f'; {newer} can be upgraded' if newer else ''}"

@@ -1,0 +1,135 @@
+"""What proves a summary: health, clients and task in one line each, and what each node does now."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from shardlift.model import Health, NodeSeen, StepStatus, Task, TaskKind, TaskStatus
+from shardlift.planning.estimates.bytes_moved import evacuations
+from shardlift.summary.data import AuditRecord, Fact, State
+from shardlift.summary.facts import users, version
+from shardlift.summary.of_task import doing
+from shardlift.summary.phase import Phase
+from shardlift.summary.standing import Standing
+from shardlift.summary.wording import NOUNS, at_time, count, joined, part_of, size, text
+from shardlift.text.readable import main_roles
+
+
+@dataclass(frozen=True, slots=True)
+class NodeLine:
+    """`now`: what differs from a node that simply runs. `state`: None unless it is in work, or needs a person."""
+
+    name: str
+    zone: str
+    roles: str
+    version: str | None
+    heap_percent: int | None
+    disk_percent: int | None
+    elected: bool
+    state: State | None
+    now: str
+
+
+def facts(standing: Standing, records: Sequence[AuditRecord], *, of_task: bool) -> Iterator[Fact]:
+    """Yield those that are known. `of_task`: also name a task that has ended."""
+    seen, task = standing.seen, standing.task
+    if (health := seen.health) is not None:
+        numbers = (
+            (health.unassigned, "unassigned"),
+            (health.initializing, "initializing"),
+            (health.relocating, "relocating"),
+        )
+        copies = [f"{number:,} {what}" for number, what in numbers if number]
+        used = sum(node.disk_used_bytes or 0 for node in seen.nodes if node.holds_data)
+        parts = (count(len(seen.nodes), "node"), count(health.active_shards, "shard copy", "shard copies"), *copies)
+        expected = health.status is Health.YELLOW and standing.away and not standing.down
+        yield Fact(
+            "health",
+            f"{health.status}{' as expected' if expected else ''}",
+            joined((*parts, used and text("{} on disk", size(used))), ", "),
+        )
+        clients = users(standing)
+        calm = health.status is Health.GREEN and not seen.flooded and standing.is_idle
+        if not calm or (seen.load is not None and (seen.load.searches or seen.load.refused)):
+            yield Fact("clients", f"{clients.why[:1].lower()}{clients.why[1:]}")
+    if task is not None and (of_task or not standing.is_idle) and standing.phase not in _NO_TASK:
+        first = next((one for one in reversed(records) if one.accepted), None)
+        by = f" by {first.who}" if first is not None and first.begins else ""
+        what = f"upgrade from {version(standing).answer}" if _upgrades(standing) else NOUNS[task.kind]
+        yield Fact("task", what, text("started {}{}", at_time(task.created_at, standing.now), by))
+    if (path := standing.path) is not None and len(path.hops) > 1:
+        step = (path.number_of(task.id) if task else None) or path.begun
+        yield Fact("path", f"step {step} of {len(path.hops)}" if step else count(len(path.hops), "step"))
+
+
+_NO_TASK = frozenset({Phase.INCOMPLETE, Phase.PATH_WAITS, Phase.PATH_BLOCKED})
+
+
+def _upgrades(standing: Standing) -> bool:
+    return standing.task is not None and standing.task.kind is TaskKind.UPGRADING and standing.target is not None
+
+
+def node_lines(standing: Standing, elected: str | None) -> list[NodeLine]:
+    """Return the cluster's nodes in their order, and then other members, such as a spare node."""
+    members, known = {one.name: one for one in standing.seen.nodes}, {one.name: one for one in standing.cluster.nodes}
+    task = None if standing.is_idle or standing.phase in _NO_TASK else standing.task
+    work, lines = {} if task is None else _work(standing, task), []
+    for name in known | members:
+        member, node = members.get(name), known.get(name)
+        state, now = work.get(name, (None, ""))
+        if name in standing.down:
+            state, now = State.TROUBLE, joined(("down", now if state is State.TROUBLE else ""), ", ")
+        elif name in standing.seen.flooded:
+            state, now = State.TROUBLE, joined(("above the flood stage", now), ", ")
+        elif node is None:
+            now = "spare node" if task and any(one.spare == name for one in task.plan.nodes) else "not adopted"
+        lines.append(
+            NodeLine(
+                name=name,
+                zone=node.zone if node else "",
+                roles=main_roles(sorted(member.roles))
+                if member
+                else main_roles(node.roles)
+                if node and node.roles
+                else "",
+                version=None if member is None else str(member.version),
+                heap_percent=None if member is None else member.heap_used_percent,
+                disk_percent=_disk_percent(member),
+                elected=name == elected,
+                state=state,
+                now=joined(("elected master" if name == elected else "", now), ", "),
+            )
+        )
+    return lines
+
+
+def _work(standing: Standing, task: Task) -> dict[str, tuple[State | None, str]]:
+    """Return what the task does with each node. Those whose turn comes later are not there."""
+    found: dict[str, tuple[State | None, str]] = dict.fromkeys(standing.done, (None, "done"))
+    leaving = {row.node: (gone, left) for row, gone, left in evacuations(task) if row.status is StepStatus.RUNNING}
+    canaries = {node.name for node in task.plan.nodes if node.canary and not task.approved}
+    for name in (one for one in task.current if one not in found):
+        rows = task.steps_of(name)
+        row = next((one for one in rows if one.status is not StepStatus.SUCCESS), rows[-1])
+        gone, left = leaving.get(name, (0, 0))
+        if row.status is StepStatus.FAILED:
+            found[name] = State.TROUBLE, f"{row.name.lower()} failed"
+        elif task.status is not TaskStatus.RUNNING:
+            found[name] = None, "not finished"
+        elif name in canaries and standing.phase in {Phase.APPROVAL, Phase.PAUSED}:
+            found[name] = State.NEEDS_OPERATOR, "canary, takes no shards"
+        elif standing.phase is Phase.BY_HAND:
+            found[name] = State.NEEDS_OPERATOR, "waits for work on its host"
+        else:
+            found[name] = State.RUNNING, text("evacuates, {}", part_of(gone, gone + left)) if left else doing(row)
+    following = next((name for name in task.total if name not in found), None)
+    if following and task.status is TaskStatus.RUNNING:
+        found[following] = None, "goes next"
+    return found
+
+
+def _disk_percent(member: NodeSeen | None) -> int | None:
+    if member is None or member.disk_used_bytes is None or not member.disk_total_bytes:
+        return None
+    return round(100 * member.disk_used_bytes / member.disk_total_bytes)
