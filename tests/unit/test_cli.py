@@ -169,7 +169,7 @@ def test_nodes_are_chosen_by_the_roles_of_cluster_create(books, words):
 def test_a_refused_upgrade_names_rule_evidence_and_remedy(books):
     code, out, err = books("upgrade", "books", *TO, "--backup-check", "--json")
     assert code == 3
-    assert out["findings"][0]["evidence"] == "0 indices are in one"
+    assert out["findings"][0]["evidence"] == "none is in one"
     assert err.count("indices_backed_up") == 1
     assert err.count("remedy: run `shardlift snapshot create books`") == 1
     assert books("task", "list", "books", "--json")[1]["total"] == 0

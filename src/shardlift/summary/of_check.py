@@ -23,7 +23,7 @@ from shardlift.work.checking.reports import CheckReport
 
 _REQUEST = re.compile(r"`?((?:PUT|POST|DELETE) [\w%*,./?=&-]+(?: \{.*\})?)`?")
 _NOT_DEAD = "dead_node_is_down"  # a warning that the verdict has
-_DOWN = "nodes_present"  # and another one
+NODE_DOWN = "nodes_present"  # and another one
 _NUMBERS = ("no", "one", "two", "three", "four", "five")
 _NOT_BEGUN = "Nothing has started."
 
@@ -147,7 +147,7 @@ def _with_repairs(
     said = text("{} can {}, but {} {} down{}", cluster.name, wish, some(down), verb, cause and f": {cause.rstrip('.')}")
     follow = f", and {count(others, 'other node follows', 'other nodes follow')}" if others else ""
     detail = f"Remove {'that' if cause else 'the'} cause first. Shardlift then repairs {them}{follow}. {_NOT_BEGUN}"
-    steps = (_step(cluster, one, "") for one in sorted_out(cluster, report.findings)[2] if one["rule"] == _DOWN)
+    steps = (_step(cluster, one, "") for one in sorted_out(cluster, report.findings)[2] if one["rule"] == NODE_DOWN)
     return replace(found, state=State.NEEDS_OPERATOR, sentence=said, detail=detail, steps=(*steps, *found.steps))
 
 
@@ -167,7 +167,7 @@ def sorted_out(cluster: Cluster, findings: Iterable[Finding]) -> tuple[list[Foun
 def to_know(cluster: Cluster, findings: Iterable[Finding]) -> list[tuple[str, Found]]:
     """Return what is good to know, each with its first sentence."""
     warnings = sorted_out(cluster, findings)[2]
-    return [(_title(cluster, one), one) for one in warnings if one["rule"] not in {_NOT_DEAD, _DOWN}]
+    return [(_title(cluster, one), one) for one in warnings if one["rule"] not in {_NOT_DEAD, NODE_DOWN}]
 
 
 def _things(number: int) -> str:

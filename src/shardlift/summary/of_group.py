@@ -12,7 +12,7 @@ from shardlift.service.tasks.groups import Checked, Member
 from shardlift.summary import standings
 from shardlift.summary.brief import brief
 from shardlift.summary.data import State, Summary
-from shardlift.summary.of_check import Found, sorted_out
+from shardlift.summary.of_check import NODE_DOWN, Found, sorted_out
 from shardlift.summary.standing import Standing
 from shardlift.summary.wording import count, joined, message, release, sentence, text
 
@@ -42,7 +42,7 @@ def checked_line(one: Checked, *, snapshot: bool = False) -> Line:
     if blocks:
         return Line(cluster, State.NEEDS_OPERATOR, _first(cluster, blocks), "Fix first:")
     besides = joined((_hops(one), "" if snapshot else _way_back(one.hops[0].check.snapshots)))
-    if to_mind:
+    if to_mind := [*(found for found in to_know if found["rule"] == NODE_DOWN), *to_mind]:
         return Line(cluster, State.NEEDS_OPERATOR, joined((_first(cluster, to_mind), besides)), "Mind:")
     said = f"Nothing to fix; {count(len(to_know), 'thing')} to know." if to_know else "Nothing to fix."
     return Line(cluster, State.OK, joined((said, besides)))

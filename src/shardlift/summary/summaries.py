@@ -11,9 +11,10 @@ from shardlift.service.service import Service
 from shardlift.store.audit import AuditRow
 from shardlift.summary.costs import costs
 from shardlift.summary.data import AuditRecord, Fact, Summary
+from shardlift.summary.failure import cause_of
 from shardlift.summary.of_check import move_verdict, upgrade_verdict
 from shardlift.summary.of_cluster import idle_summary, path_summary, too_old, trouble_summary
-from shardlift.summary.of_task import cause_of, task_summary
+from shardlift.summary.of_task import task_summary
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
 from shardlift.summary.standings import image_of, usual_restart_s
