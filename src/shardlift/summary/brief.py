@@ -22,7 +22,7 @@ def _trouble(one: Standing) -> tuple[str, str]:
     if one.trouble is Trouble.SILENT:
         return "Does not answer", text("since {}", when(one.seen.since or one.seen.at, one.now))
     if one.trouble is Trouble.FLOODED:
-        return "Disk full:", text("{} above the flood-stage watermark, so writes fail", some_are(one.seen.flooded))
+        return "Disk full:", text("{} above the flood-stage watermark", some_are(one.seen.flooded))
     if one.trouble is Trouble.RED:
         return (
             "Red:",

@@ -41,7 +41,8 @@ def users(standing: Standing) -> Fact:
         return Fact(label, "Nobody knows", "Shardlift gets no answer; perhaps they get none either")
     if standing.trouble is Trouble.RED or seen.flooded:
         lost = f"Searches fail in {count(len(seen.lost), 'index', 'indices')}"
-        return Fact(label, "Yes", lost if seen.lost else "Writes fail in indices with a shard on a full disk")
+        full = Fact(label, "Perhaps", "Writes fail in each index that has a shard on a full disk")
+        return Fact(label, "Yes", lost) if seen.lost else full
     before = None if standing.is_idle else standing.series.before
     if seen.load is not None and (slower := _slower(seen.load, before)):
         return Fact(label, "Perhaps", slower)

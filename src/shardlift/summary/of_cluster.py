@@ -156,7 +156,8 @@ def _repairs(standing: Standing) -> Iterator[Step]:
         others = len(task.total) - len(standing.done) - len(half)
         follow = f", and then upgrades {count(others, 'more node')}" if others > 0 else ""
         why = f"It may have half of the new release. A new upgrade repairs it first{follow}. You see the plan before."
-        yield Step(text("The upgrade has ended at {}", some(half)), why, actions=(again,))
+        title = "Then repair {}" if standing.failure else "The upgrade has ended at {}"
+        yield Step(text(title, some(half)), why, actions=(again,))
         return
     nodes = standing.down or (tuple(node.name for node in cluster.nodes) if standing.trouble is Trouble.SILENT else ())
     if not nodes:

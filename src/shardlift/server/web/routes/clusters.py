@@ -206,7 +206,13 @@ async def rebuild(visit: Visit, name: str, image: str = "") -> Response:
 async def ask_to_remove(visit: Visit, name: str) -> HTMLResponse:
     cluster = await visit.cluster(name)
     require(right_to_remove(cluster))
-    return page(visit, shown("remove.html", cluster=cluster, created=kind_of(cluster.driver).created, form=Form({})))
+    return await _removal(visit, cluster, Form({}))
+
+
+async def _removal(visit: Visitor, cluster: Cluster, form: Form) -> HTMLResponse:
+    created, project = kind_of(cluster.driver).created, await visit.project_of(cluster)
+    part = shown("remove.html", cluster=cluster, created=created, form=form, project=project)
+    return page(visit, part, status=form.status)
 
 
 @router.post("/clusters/{name}/remove")
@@ -223,5 +229,5 @@ async def remove(visit: Visit, name: str) -> Response:
         await visit.service.forget(cluster)
     except ShardliftError as error:
         form.refuse(visit, error, "confirm")
-        return page(visit, shown("remove.html", cluster=cluster, created=created, form=form), status=form.status)
+        return await _removal(visit, cluster, form)
     return done(visit, "/")
