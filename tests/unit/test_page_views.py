@@ -258,7 +258,7 @@ def test_nodes_show_all_their_copies_and_the_lines_of_their_disks() -> None:
     settings = ClusterSettings({f"{watermark}low": "0.8", f"{watermark}high": "10gb"})
     full = replace(member(ONE), disk_total_bytes=100 * 2**30, disk_available_bytes=22 * 2**30)
     one = replace(standing(), seen=Reading(START, GREEN, (full, member(TWO))))
-    down, first, _ = node_rows(one, Survey({ONE: 60}, settings, None, ONE))
+    down, first, _ = node_rows(one, Survey({ONE: 60}, settings, None), ONE)
     assert (first.elected, down.elected) == (True, False)
     assert (down.absent, first.copies, first.marks, first.is_full) == ("down", 60, (80, 90), True)
     assert plain(wording.part_of(11735662590, 104857600000)) == "10.9 of 97.7 GiB"

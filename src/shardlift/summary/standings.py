@@ -39,12 +39,11 @@ class Survey:
     copies: Mapping[str, int]
     settings: ClusterSettings
     saved: LastSnapshots
-    elected: str | None = None
 
     @classmethod
     def of(cls, seen: Observation) -> Survey:
         copies = {name: len(held) for name, held in seen.by_node.items()}
-        return cls(copies, seen.settings, last_snapshots(seen), seen.elected)
+        return cls(copies, seen.settings, last_snapshots(seen))
 
 
 async def of_all(service: Service, project_id: str | None) -> list[Standing]:

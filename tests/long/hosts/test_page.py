@@ -67,7 +67,7 @@ def test_an_upgrade_over_ssh_by_clicks(
         expect(page.locator("#approval")).to_contain_text("Warnings in its log")
         expect(page.locator("#log")).to_contain_text("INFO")
         expect(fact(page, "Are users affected?")).to_contain_text("No")
-        see("then approve it")
+        see("waits for your approval")
         press(page, "Approve")
         see("books runs OpenSearch 3.4.0", UPGRADE_S)
         expect(page.locator("#state")).to_contain_text("root started the upgrade")

@@ -18,7 +18,7 @@ STATES = {
     "silent": ("shop has not answered since", "Yes"),
     "red": ("invoices is red: 5 shards have no copy", "Yes"),
     "approval": ("logs-eu waits for your approval: the canary", "Yes"),
-    "by_hand": ("prod-eu waits for you: work on data-", "Yes"),
+    "by_hand": ("prod-eu waits for you: work on prod-eu-ess-esn-", "Yes"),
     "window": ("sessions begins by itself on", "No"),
     "paused": ("metrics is paused after node", "Yes"),
     "failed": ("audit-log: audit-log-ess-esn-3-1 does not start. Unrecognized VM option 'Nonsense'", "Yes"),

@@ -66,7 +66,8 @@ async def show_cluster(visit: Visit, name: str) -> Response:
             "may_remove": visit.may(right_to_remove(cluster)),
             "is_owner": visit.may(Right.ADOPT),
         }
-        rows, created = node_rows(standing, survey), kind_of(cluster.driver).created
+        rows = node_rows(standing, survey, await standings.elected(service, standing))
+        created = kind_of(cluster.driver).created
         values["project"] = await visit.project_of(cluster)
         return shown(
             "cluster.html", **values, **rights, summary=summary, links=links, rows=rows, past=past, created=created

@@ -41,7 +41,7 @@ class NodeRow:
         return self.used is not None and self.used > min(self.marks, default=_FULL + 5) - 5
 
 
-def node_rows(standing: Standing, survey: Survey | None) -> list[NodeRow]:
+def node_rows(standing: Standing, survey: Survey | None, elected: str | None = None) -> list[NodeRow]:
     """Return the nodes, those that are down first."""
     members, rows = {one.name: one for one in standing.seen.nodes}, []
     for node in standing.cluster.nodes:
@@ -50,8 +50,7 @@ def node_rows(standing: Standing, survey: Survey | None) -> list[NodeRow]:
         total = member.disk_total_bytes if member is not None else None
         marks = tuple(_marks(survey.settings, total)) if survey is not None and total else ()
         copies = survey.copies.get(node.name, 0) if survey is not None and member is not None else None
-        elected = survey is not None and member is not None and survey.elected == node.name
-        rows.append(NodeRow(node, member, "" if member else absent, copies, marks, elected))
+        rows.append(NodeRow(node, member, "" if member else absent, copies, marks, node.name == elected))
     return sorted(rows, key=lambda row: row.absent != "down")
 
 
