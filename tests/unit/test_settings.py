@@ -115,7 +115,7 @@ def test_a_line_with_export_causes_a_warning_without_its_value(
     monkeypatch.setenv("SHARDLIFT_HOME", str(tmp_path))
     assert load_settings().port == 8450
     assert capsys.readouterr().err == (
-        f"warning: systemd and Shardlift ignore `export SHARDLIFT_PORT=...` in {file}; remove the word `export`\n"
+        f"warning: systemd and Shardlift ignore the line of SHARDLIFT_PORT in {file}; remove its word export\n"
     )
     file.write_bytes(b"SHARDLIFT_SITE=K\xf6ln\n")
     with pytest.raises(UsageError, match="line 1 is not UTF-8"):

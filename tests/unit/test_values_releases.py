@@ -85,4 +85,6 @@ def test_a_version_alone_suggests_the_engines_that_have_it() -> None:
     assert release("3.4.0") == "3.4.0"
     assert similar("3.4.0", known) == similar("elasticsearch:3.4.0", known) == ["opensearch:3.4.0"]
     assert similar("opensaerch:2.19", known) == ["opensearch:2.19.4"]
+    assert similar("opensearch:2.20", known) == ["opensearch:2.19.4"]
+    assert similar("opensearch:4", known) == similar("opensearch", known) == known[1:]
     assert similar("kibana", known) == []

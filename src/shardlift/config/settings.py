@@ -382,7 +382,7 @@ def _of_service() -> Mapping[str, str]:
     content = content_of(SYSTEM_SETTINGS, "file")
     try:
         for name in exported(content):
-            warn(f"systemd and Shardlift ignore `export {name}=...` in {SYSTEM_SETTINGS}; remove the word `export`")
+            warn(f"systemd and Shardlift ignore the line of {name} in {SYSTEM_SETTINGS}; remove its word export")
         return variables(content)
     except ValueError as error:
         raise UsageError(

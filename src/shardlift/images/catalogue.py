@@ -106,7 +106,7 @@ class Catalogue:
         if newest:
             both = " or ".join(sorted(image.reference for image in newest))
             raise UsageError(f"{ref!r} can mean {both}", field="image", value=ref, remedy="write the engine too")
-        names = sorted({image.reference for image in images})
+        names = [*dict.fromkeys(image.reference for image in sorted(images, key=lambda one: one.version))]
         near = similar(ref, names)
         hint = f"did you mean {' or '.join(near)}? " if near else ""
         hint = f"Shardlift cannot read this entry, which may be it: {added.problems[0]}. " if added.problems else hint

@@ -54,7 +54,12 @@ def means(wanted: str, reference: str) -> bool:
 
 
 def similar(ref: str, references: Sequence[str]) -> list[str]:
-    """Return the references that a person may have meant: those of the same version, else those with a similar name."""
-    version = ref.rpartition(":")[2]
-    same = [one for one in references if version != LATEST and means(version, one)]
-    return same[-3:] or difflib.get_close_matches(ref, references, n=3, cutoff=0.6)
+    """Return the references that a person may have meant, of these that begin with the oldest.
+
+    They are those of the same version, else the newest of the same major version or engine, else of a similar name.
+    """
+    engine, _, version = ref.rpartition(":")
+    for wanted in (version, f"{engine}:{version.partition('.')[0]}", f"{engine or ref}:{LATEST}"):
+        if found := [one for one in references if wanted != LATEST and means(wanted, one)]:
+            return found[-3:]
+    return difflib.get_close_matches(ref, references, n=3, cutoff=0.6)
