@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+from pathlib import Path
+
 import pytest
 
 TO = ("--to", "opensearch:3.4.0")
@@ -65,6 +68,17 @@ def test_nothing_begins_unless_all_clusters_can(two) -> None:
     for words, expected in ((["staging"], 2), (["nowhere"], 4), (["prod", "--commands"], 2)):
         assert two("upgrade", "staging", *words, *TO)[0] == expected
     assert two("route", "show", "staging")[0] == 4
+
+
+def test_the_report_of_a_check_has_what_a_change_request_asks_for(two, tmp_path: Path) -> None:
+    chosen = ("--canary", "--window", "Sat 1:00-5:00 UTC", "--gate", "heap_percent=85")
+    code, out, _ = two("check", "prod", *TO, *chosen, "--report", str(tmp_path / "plan.html"))
+    assert (code, "--gate heap_percent=85 --window" in out) == (0, True)
+    facts = dict(re.findall("<dt>(.*)</dt><dd>(.*)</dd>", (tmp_path / "plan.html").read_text()))
+    assert [facts[name] for name in ("Runs", "Maintenance window", "Gates")] == [
+        "OpenSearch 2.19.4", "sat 01:00-05:00 UTC", "heap_percent=85"
+    ]  # fmt: skip
+    assert facts["Canary"].endswith("-1 goes first, and waits for an approval")
 
 
 def test_a_snapshot_first_is_enough_for_the_backup_check(two) -> None:

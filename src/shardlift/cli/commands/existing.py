@@ -6,10 +6,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import shardlift
+from shardlift.cli.commands.reports import policy_facts, save
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.display.check import facts_of, verdict_of
-from shardlift.cli.display.output import say
-from shardlift.errors import UsageError
 from shardlift.text.printed import printable
 from shardlift.text.readable import counted, release_name, size
 
@@ -43,6 +42,8 @@ def facts(report: Document) -> dict[str, str]:
         found["Cluster"] += f", {indices}, {counted(copies, 'shard copy', 'shard copies')}"
     found["Runs"] = " and ".join(map(release_name, report["running"]))
     found |= facts_of(report.get("summary") or {})
+    if "policy" in report:
+        found |= policy_facts(report["policy"], (report["path"]["hops"][0] if report["path"] else report)["plan"])
     return found | ({"Breaking changes": report["read_first"]} if report.get("read_first") else {})
 
 
@@ -74,13 +75,4 @@ def write_report(report: Document, file: Path) -> None:
         at=f"{datetime.now(UTC):%Y-%m-%d %H:%M} UTC",
         version=shardlift.__version__,  # only now, because a checkout asks git for it
     )
-    try:
-        file.write_text(text, "utf-8")
-    except OSError as error:
-        raise UsageError(
-            f"{file} cannot be written: {error.strerror}",
-            field="--report",
-            value=str(file),
-            remedy="name a file in a folder that you can write to",
-        ) from None
-    say(f"the report is in {file}")
+    save(text, file, "--report")

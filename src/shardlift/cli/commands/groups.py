@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 from collections.abc import Sequence
-from contextlib import nullcontext, redirect_stdout
+from contextlib import redirect_stdout
 from typing import Annotated
 
 import typer
@@ -99,7 +99,7 @@ def watch_in_turn(session: Session, ref: str, *, as_json: bool) -> int:
 
 def _watch_group(session: Session, group: Document, last: str, *, as_json: bool) -> int:
     if len(group["clusters"]) == 1:
-        return watch_upgrade_path(session, last, as_json=as_json)
+        return watch_upgrade_path(session, last, as_json=as_json, is_new=True)
     if _follow(session, group["clusters"], last, as_json=as_json) == INTERRUPTED:
         return INTERRUPTED
     group = session.client().get("groups", group["group_id"])
@@ -116,8 +116,8 @@ def _follow(session: Session, members: Sequence[Document], last: str, *, as_json
     for one in members:
         if not _runs(client, one):
             continue
-        with redirect_stdout(io.StringIO()) if as_json else nullcontext():  # stdout gets only one document
-            code = watch_upgrade_path(session, _ref(client, one), as_json=as_json)
+        with redirect_stdout(io.StringIO()):  # stdout gets only the result of the whole command
+            code = watch_upgrade_path(session, _ref(client, one), as_json=as_json, is_new=not one["route"]["hop"])
         if code == INTERRUPTED or _runs(client, one):
             if last not in {one["name"], one["cluster_id"]}:
                 say(f"to follow the whole group, run `{command('shardlift route watch {}', last)}`")
@@ -126,8 +126,10 @@ def _follow(session: Session, members: Sequence[Document], last: str, *, as_json
 
 
 def _runs(client: Client, member: Document) -> bool:
+    """Return whether its path runs, or the task of its aborted path, which may have a node to bring back."""
     path = client.get("clusters", member["cluster_id"], "route")
-    return bool(path["route_id"] == member["route"]["route_id"] and path["status"] == UpgradePathStatus.RUNNING)
+    runs = any(one["status"] == UpgradePathStatus.RUNNING for one in (path, *path["hops"]))
+    return runs and path["route_id"] == member["route"]["route_id"]
 
 
 def _ref(client: Client, member: Document) -> str:

@@ -1,12 +1,13 @@
-"""`shardlift task report`, and the file of any report."""
+"""`shardlift task report`, and what the reports of tasks and of checks share."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from shardlift.cli.connection.client import Client
+from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.display.output import print_json, say
 from shardlift.errors import UsageError
+from shardlift.model import Window
 
 
 def save_task_report(client: Client, task: str, file: Path, *, as_json: bool) -> None:
@@ -15,6 +16,19 @@ def save_task_report(client: Client, task: str, file: Path, *, as_json: bool) ->
     save(found.pop("html"), file, "FILE")
     if as_json:
         print_json(found | {"file": str(file)})
+
+
+def policy_facts(policy: Document, plan: Document | None) -> dict[str, str]:
+    """Return what a change request must say about a policy that the server has accepted. `plan`: None if blocked."""
+    windows = [str(one) for typed in policy["windows"] for one in Window.all_of(typed)]
+    found = {
+        "Maintenance window": " or ".join(windows) or "None: at any time",
+        "Gates": ", ".join(f"{name}={limit}" for name, limit in (policy["gates"] or {}).items()) or "None",
+    }
+    if plan is not None:
+        first = next((node["name"] for node in plan["batches"][0] if node["canary"]), None)
+        found["Canary"] = "None" if first is None else f"{first} goes first, and waits for an approval"
+    return found
 
 
 def save(html: str, file: Path, field: str) -> None:

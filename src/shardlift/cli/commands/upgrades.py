@@ -85,6 +85,8 @@ def check(
     load_check: LoadCheck = False,
     canary: Canary = None,
     rehearse: Rehearse = None,
+    gate: Gate = None,
+    window: Window = None,
     via: Via = None,
     snapshot: SnapshotFirst = False,
     user: User = None,
@@ -116,10 +118,10 @@ def check(
                 value=cluster,
                 remedy="run `shardlift cluster adopt NAME URL --ssh USER@`, then check NAME",
             )
-        if snapshot:
+        if snapshot or gate or window:
             raise UsageError(
-                "Shardlift takes snapshots only of clusters that it knows",
-                field="--snapshot",
+                "--snapshot, --gate and --window are only for clusters that Shardlift knows",
+                field="cluster",
                 value=cluster,
                 remedy="run `shardlift cluster adopt NAME URL`, then check NAME",
             )
@@ -129,7 +131,8 @@ def check(
         )  # fmt: skip
         asked = access | body | {"strategy": strategy or Strategy.AUTO}
         raise typer.Exit(_check_url(client, asked, report, as_json=as_json))
-    body |= {"via": via or [], "load_check": load_check, "rehearse": rehearse, "policy": {"canary": canary}}
+    policy = policy_body(canary=canary, gate=gate, window=window, by_hand=False, host_command=None)
+    body |= {"via": via or [], "load_check": load_check, "rehearse": rehearse, "policy": policy}
     body |= {"snapshot": snapshot}
     found = post_watched(client, cluster, "checks", body=body)
     path = upgrade_path_or_none(client, cluster, body | {"image": to or found["image_id"]}) if to or via else None
@@ -138,7 +141,7 @@ def check(
     else:
         _print_check(client, cluster, body, found, path)
     if report is not None:
-        write_report(of_known(client, cluster, found, path), report)
+        write_report(of_known(client, cluster, found, path) | {"policy": policy}, report)
     if not found["ok"]:
         raise typer.Exit(RefusedError.exit_code)
 

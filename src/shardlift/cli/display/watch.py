@@ -171,7 +171,7 @@ def _follow_hops(session: Session, path: Document, *, may_ask: bool, is_new: boo
             return path
         shown += 1
         followed = Followed(client.get("tasks", path["hops"][shown - 1]["task_id"], summary=True))
-        hop = f"hop {shown} of {path['hops_total']}"
+        hop = f"hop {shown} of {path['hops_total']}" if path["hops_total"] > 1 else ""
         _Watcher(session, followed, 0 if shown > known else None, may_ask=may_ask, hop=hop).follow()
         _print_end(followed, hop)
         path = client.get("clusters", path["cluster_id"], "route")
@@ -203,7 +203,8 @@ def _wait_for_hop(client: Client, path: Document, shown: int) -> Document:
 def _draw_path(sheet: Sheet, path: Document) -> None:
     if summary := path.get("summary"):
         sheet.headline(summary["state"], summary["sentence"])
-        bar(sheet, path["hop"] / path["hops_total"], f"{path['hop']} of {path['hops_total']} hops")
+        if path["hops_total"] > 1:
+            bar(sheet, path["hop"] / path["hops_total"], f"{path['hop']} of {path['hops_total']} hops")
         sheet.blank().text(summary["detail"], indent=2).blank()
         of_cluster(sheet, path["live"])
     elif path.get("waiting_for"):
