@@ -62,7 +62,7 @@ def test_nothing_begins_unless_all_clusters_can(two) -> None:
     assert (code, error["message"]) == (3, "no cluster has begun, because prod cannot begin now")
     assert all(one["subject"].endswith("prod") for one in error["findings"])
     code, out, err = two("upgrade", "staging", "legacy", *TO)
-    assert (code, "add --yes" in err) == (3, True)
+    assert (code, "add --yes" in err, "with --reindex" in err) == (3, True, True)
     assert "It takes 2 hops, through opensearch:2.19.6; 5 indices must be rebuilt on the way." in out
     assert "2 clusters have no complete snapshot" in out
     for words, expected in ((["staging"], 2), (["nowhere"], 4), (["prod", "--commands"], 2)):

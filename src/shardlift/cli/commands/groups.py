@@ -50,7 +50,7 @@ def upgrade_group(
     client, body = session.client(), body | {"clusters": list(refs)}
     say(f"checking {some(refs)} ...")
     if not yes and _has_hops(client, body):
-        _ask(client.post("groups", "checks", body=body), as_json=as_json)
+        _ask(client.post("groups", "checks", body=body), reindex=body["reindex"], as_json=as_json)
     group = client.post("groups", body=body)
     if watch:
         return _watch_group(session, group, refs[-1], as_json=as_json)
@@ -64,7 +64,7 @@ def _has_hops(client: Client, body: Document) -> bool:
     return bool(body["via"]) or any(one.get("hops_needed") != 1 for one in found)
 
 
-def _ask(found: Document, *, as_json: bool) -> None:
+def _ask(found: Document, *, reindex: bool, as_json: bool) -> None:
     """Show the check. Raise RefusedError unless the person agrees to several hops, as for a single cluster."""
     if not as_json:
         _print(found)
@@ -73,6 +73,12 @@ def _ask(found: Document, *, as_json: bool) -> None:
         remedy = "`shardlift check CLUSTER --to VERSION` shows all findings of a cluster, with their remedies"
         raise RefusedError(
             f"no cluster has begun: {' '.join(stuck)}" if as_json else "nothing has begun", remedy=remedy
+        )
+    if any(hop["rebuild_first"] for one in found["clusters"] for hop in one["hops"]):
+        say(
+            "Shardlift copies each old index into a new one, then deletes it. Until then, clients cannot write to it"
+            if reindex
+            else "with --reindex, Shardlift rebuilds the old indices. Otherwise the upgrade waits there for you"
         )
     if as_json or not at_terminal() or not typer.confirm("Run these hops one after the other?", err=True):
         raise RefusedError(
