@@ -171,7 +171,7 @@ def test_a_refused_upgrade_names_rule_evidence_and_remedy(books):
     assert code == 3
     assert out["findings"][0]["evidence"] == "none is in one"
     assert err.count("indices_backed_up") == 1
-    assert err.count("remedy: run `shardlift snapshot create books`") == 1
+    assert err.count("\n      shardlift snapshot create books\n") == 1
     assert books("task", "list", "books", "--json")[1]["total"] == 0
 
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from shardlift.errors import UsageError
-from shardlift.model import PlannedHop
+from shardlift.model import PlannedHop, Severity
 from shardlift.model.requests import UpgradeRequest
 from shardlift.server.web.views.overview import overview
 from shardlift.service.tasks.groups import Checked
@@ -68,6 +68,9 @@ async def test_the_line_of_a_cluster_names_the_index_that_blocks_it(world: World
     cluster = await world.service.cluster(path["cluster_id"])
     hop = HopReport(PlannedHop(cluster.engine, cluster.version, world.target), replace(report, findings=(old,)), 0)
     assert checked_line(Checked(cluster, (hop,))).text.startswith("Fix first: index-1: ")
+    down = replace(old, rule="nodes_present", severity=Severity.WARN, subject="n1")
+    hop = replace(hop, check=replace(report, findings=(down,)))
+    assert checked_line(Checked(cluster, (hop,))).text.startswith("Mind: n1: "), "a node that is down is never nothing"
 
 
 async def test_a_group_stays_within_one_project(world: World) -> None:

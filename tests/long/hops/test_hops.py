@@ -19,6 +19,7 @@ from shardlift.demo.stage import under_load
 from shardlift.errors import RefusedError
 from shardlift.model import Strategy, TaskStatus, UpgradePath, UpgradePathStatus
 from shardlift.model.requests import UpgradeRequest
+from shardlift.text.readable import release_name
 from tests.engine.cluster import RATES, say
 from tests.engine.loaded_cluster import LoadedCluster, assert_served, ess, loaded_cluster, upgrade
 
@@ -80,8 +81,8 @@ async def test_old_indices_are_rebuilt_between_two_hops() -> None:
         before = {index: await documents(real, index) for index in INDICES}
         assert sum(before.values()) == real.stage.documents
         words = ("upgrade", name, "--to", ES_9, "--via", ES_819, "--strategy", "in_place", "--reindex")
-        code, _, errors = await command(home, *words)
-        assert (code, "before hop 2" in errors) == (REFUSED, True), errors
+        code, shown, errors = await command(home, *words)
+        assert (code, "It cannot open" in shown.partition("\n  2  ")[2]) == (REFUSED, True), f"{shown}\n{errors}"
         code, shown, errors = await command(home, *words, "--yes", "--watch")
         say(f"{shown}\n{errors}")
         assert code == 0, "the command itself does the work, because no server runs"
@@ -130,12 +131,10 @@ async def follow_upgrade_path(real: LoadedCluster) -> UpgradePath:
     code, shown, errors = await command(home, "upgrade", name, "--to", WAY[-1], *via)
     say(f"{shown}\n{errors}")
     assert code == REFUSED
-    assert "this needs an upgrade path of 4 hops; nothing was started" in errors
-    assert all(image in shown for image in WAY), "every hop is shown"
+    assert "this needs an upgrade path of 4 steps; nothing was started" in errors
+    assert all(release_name(image) in shown for image in WAY), "every hop is shown"
     for hop, source, target in ((3, OS_1, OS_2), (4, OS_2, OS_3)):
-        named = next(
-            line for line in errors.splitlines() if line.startswith(f"before hop {hop}, on {source}: {target}")
-        )
+        named = shown.partition(f"\n  {hop}  {release_name(source)} to {release_name(target)}")[2].splitlines()[1]
         assert all(f"{index}-1" in named for index in INDICES), "the old indices"
     assert (await real.stage.service.tasks(real.stage.cluster.id)).total == 0
     code, shown, errors = await command(home, "upgrade", name, "--to", WAY[-1], *via, "--yes", "--strategy", "auto")
