@@ -55,6 +55,14 @@ def some(names: Sequence[str]) -> str:
     return ", ".join(names[:_NAMES_SHOWN]) + more
 
 
+def main_roles(roles: Sequence[str]) -> str:
+    """Return the roles that matter for a rolling upgrade. The others only count for a node that has none of them."""
+    tiers = [role.removeprefix("data_") for role in roles if role.startswith("data_")]
+    data = ["data"] if "data" in roles or len(tiers) >= _TIERS else tiers
+    master = ["master"] if {"master", "cluster_manager"} & {*roles} else []
+    return ", ".join([*data, *master] or [role for role in roles if role in {"ingest", "ml"}]) or "coordinating"
+
+
 def moment(text: object) -> str | None:
     """Return a point in time of a JSON document, in UTC: `2026-01-05 02:23:39 UTC`."""
     return f"{datetime.fromisoformat(str(text)).astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC" if text else None
