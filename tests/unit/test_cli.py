@@ -94,7 +94,7 @@ def test_unusable_roles_are_refused_by_name(shardlift):
     for roles in ("data", "data=x", "kings=3", "data=1,data=2", "", "data=-1"):
         code, _, err = shardlift("cluster", "create", "b", "--image", "opensearch:3.4.0", "--roles", roles)
         assert code == 2
-        assert f"--roles: {roles}" in err
+        assert f"--roles: {roles}".rstrip() in err
         assert "remedy: " in err
 
 
