@@ -20,8 +20,6 @@ _SERVE = """shardlift serve &
 """
 # The cluster of the tutorial, with a faster clock.
 _BOOKS = "shardlift cluster create books --driver sim --image opensearch:2.19.4 --nodes 3 --zones a,b,c --speed 600\n"
-_NEWEST = 'import json; print(json.load(open(0))["tasks"][0]["task_id"])'
-_TASK = f"$(shardlift task list books --json | python3 -c '{_NEWEST}')"
 
 
 def blocks(page: Path) -> list[str]:
@@ -34,7 +32,6 @@ def script(page: Path) -> str:
     """Return the blocks of a page as one script, without the targets of `make`."""
     text = "".join(block for block in blocks(page) if not block.startswith("make "))
     text = re.sub(r"^(.*?) +# exit code (\d+)$", r"code=0; \1 || code=$?; test $code = \2", text, flags=re.MULTILINE)
-    text = re.sub(r"\bTASK\b", _TASK, text)
     if text.startswith("shardlift serve\n"):
         return _SERVE + text.removeprefix("shardlift serve\n")
     if not text or "shardlift emulate" in text:

@@ -52,7 +52,7 @@ def screens(received: bytes) -> list[str]:
 class Terminal:
     """One running command."""
 
-    def __init__(self, process: subprocess.Popen, side: int) -> None:
+    def __init__(self, process: subprocess.Popen[bytes], side: int) -> None:
         self.process = process
         self._side = side
         self.received = b""

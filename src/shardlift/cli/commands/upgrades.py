@@ -48,7 +48,10 @@ ClusterOrUrl = Annotated[
     str, typer.Argument(help="Name or id of the cluster, or the URL of any existing one.", autocompletion=cluster_names)
 ]
 Report = Annotated[Path | None, typer.Option(help="Write the result to this HTML file, too.")]
-To = Annotated[str | None, typer.Option("--to", help="Target image: `opensearch:3.4.0`, a name or an id.")]
+To = Annotated[
+    str | None,
+    typer.Option("--to", help="Such as 3.8 or opensearch:3.8.0. Without it, `check` takes the newest of one hop."),
+]
 How = Annotated[Strategy | None, typer.Option(help="Upgrade strategy, by default that of the cluster.")]
 BatchSize = Annotated[int, typer.Option(min=1, help="Largest number of nodes to upgrade at the same time.")]
 BackupCheck = Annotated[

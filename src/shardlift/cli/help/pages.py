@@ -38,7 +38,7 @@ def print_root_help(root: Any, summaries: Mapping[str, str]) -> None:
     sheet.table(["", ""], [(one, Text(why, "dim")) for one, why in words()["first_steps"]], indent=2)
     width = max(map(len, summaries))
     for title, names in words()["command_groups"].items():
-        _entries(sheet, title, [(name, summaries[name]) for name in names.split() if name in summaries], width)
+        _entries(sheet, title, [(name, summaries[name]) for name in names.split()], width)
     _entries(sheet, "Options", [(_label("", one), _explained(one)) for one in root.params])
     for paragraph in more:
         sheet.blank().text(paragraph)
