@@ -40,7 +40,7 @@ def film(home: Path) -> list[Text]:
         answer = Timer(READING_S, person.type, ["y"])
         while person.read():
             seen.append((time.monotonic(), len(person.received)))
-            if answer.ident is None and b"Press y" in person.received:
+            if answer.ident is None and b"press y" in person.received:
                 answer.start()
         if person.end():
             raise SystemExit(f"the upgrade has failed:\n{person.screen}")

@@ -193,7 +193,7 @@ def test_a_key_answers_the_wait_for_approval(books: Call, fast_home: Path, monke
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine must not let it run out
     with terminal(["upgrade", "books", *TO, "--canary", "--watch"], fast_home, env={"NO_COLOR": "1"}) as person:
         person.type("y\ny")
-        assert "\n  shardlift task approve books\n" in person.until("Press y")
+        assert "\n  shardlift task approve books\n" in person.until("press y")
         assert (task_of(books)["approved"], person.echoes) == (False, False)
         person.type("y")
         assert (person.end(), person.echoes) == (0, True)
@@ -209,11 +209,11 @@ def test_the_question_ends_with_a_signal_or_the_approval_of_somebody_else(books:
         assert books("upgrade", "books", *TO, "--canary")[0] == 0
         for number, code in ((signal.SIGINT, 130), (signal.SIGTERM, -signal.SIGTERM)):
             with terminal(watch, fast_home) as person:
-                person.until("Press y")
+                person.until("press y")
                 person.process.send_signal(number)
                 assert (person.end(), person.echoes) == (code, True)
         with terminal(watch, fast_home, env={"TERM": "dumb"}) as person:
-            person.until("waits for approval.*Press y")
+            person.until("waits for approval.*press y")
             assert books("task", "approve", "books")[0] == 0
             assert (person.end(), person.echoes) == (0, True)
     assert logged(person.screen)[-1].startswith("books runs OpenSearch 3.4.0")

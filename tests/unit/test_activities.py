@@ -74,6 +74,7 @@ def test_a_log_gets_a_line_when_work_begins_and_when_it_ends(capsys) -> None:
     client = Client(Slow((200, running), (404, None), (200, running), (200, done)))
     assert post_watched(client, "books", "upgrade", body={}) == {"task_id": "t"}
     assert logged(capsys.readouterr().err) == [
+        "checking books ...",
         "the host of n1 gets it ...",
         "the host of n1 gets it: 12 s",
         "the host of n2 gets it ...",

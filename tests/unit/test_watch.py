@@ -201,7 +201,7 @@ def test_the_end_is_the_result_or_the_cause_with_the_next_command(books, monkeyp
 
     assert books("fault", "add", "books", "step", "--order", "1", "--message", "the disk is on fire")[0] == 0
     code, lines = end_of("upgrade", "books", "--to", "3.4.0")
-    assert (code, lines[0][:2], "the disk is on fire" in " ".join(map(str.strip, lines))) == (1, "✗ ", True)
+    assert (code, lines[0][:2], "disk is on fire" in " ".join(map(str.strip, lines))) == (1, "✗ ", True)
     assert lines[-3:] == ["  shardlift task retry books --watch", "Or end the task:", "  shardlift task abort books"]
     assert books("fault", "clear", "books")[0] == 0
     code, (line,) = end_of("task", "retry", "books")
@@ -243,3 +243,15 @@ def test_only_a_single_y_after_the_question_approves_and_an_error_restores_the_t
         with pytest.raises(LookupError):
             ask()
         assert termios.tcgetattr(file) == usual
+
+
+def test_watching_a_path_again_goes_on_once_its_obstacle_is_gone(shardlift) -> None:
+    shape = ("--driver", "sim", "--image", "opensearch:1.3.20", "--data", "1MiB", "--indices", "1", "--speed", "5000")
+    assert shardlift("cluster", "create", "maps", *shape)[0] == 0
+    code, _, err = shardlift("upgrade", "maps", "--to", "3.4.0", "--yes", "--watch")
+    assert (code, "warning" in err, "  shardlift reindex maps --for opensearch:3.4.0\n" in err) == (1, False, True)
+    assert shardlift("reindex", "maps", "--for", "3.4.0", "--yes")[0] == 0
+    assert shardlift("route", "resume", "maps")[0] == 0
+    code, _, err = shardlift("route", "watch", "maps")
+    assert (code, sum(line.endswith(": stopped") for line in logged(err))) == (0, 3), err
+    assert logged(err)[-1].startswith("step 2 of 2: maps runs OpenSearch 3.4.0: 3 nodes in ")

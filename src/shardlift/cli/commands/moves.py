@@ -138,6 +138,5 @@ def _begin(
         else:
             check_sheet(report, client.get("clusters", ref, states=False)["name"]).print()
         raise typer.Exit(RefusedError.exit_code if report["plan"] is None else 0)
-    say(f"checking {ref} ...")
     task = post_watched(client, ref, move, body=body)
     raise typer.Exit(begin_or_watch(session_of(context), task, watch=watch, as_json=as_json))

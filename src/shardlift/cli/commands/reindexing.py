@@ -50,8 +50,8 @@ def reindex(
     if as_json:
         print_json(plan | {"done": done})
     elif done:
-        rebuilt = count(len(plan["rebuilds"]), "old index is", "old indices are")
-        Sheet(stderr()).headline("ok", f"{rebuilt} rebuilt, and {image} can open the new ones.").print()
+        rebuilt = count(len(plan["rebuilds"]), "index", "indices")
+        Sheet(stderr()).headline("ok", f"Shardlift has rebuilt {rebuilt} of {cluster} for {image}.").print()
     if plan["findings"]:
         raise typer.Exit(RefusedError.exit_code)
 

@@ -24,7 +24,7 @@ from shardlift.cli.connection.session import client_of, session_of
 from shardlift.cli.display.activities import post_watched
 from shardlift.cli.display.check import check_sheet
 from shardlift.cli.display.operations import pull_for
-from shardlift.cli.display.output import AsJson, print_json, say
+from shardlift.cli.display.output import AsJson, print_json
 from shardlift.cli.options.common import ByHand, ClusterRef, Gate, HostCommand, Verbose, Window, policy_body
 from shardlift.cli.options.completion import cluster_names
 from shardlift.cli.options.login import (
@@ -239,7 +239,6 @@ def upgrade(
     if path is not None:
         raise typer.Exit(upgrade_by_path(session, cluster, body, path, yes=yes, watch=watch, as_json=as_json))
     pull_for(client, cluster, to)
-    say(f"checking {cluster} ...")
     task = post_watched(client, cluster, "upgrade", body=body)
     raise typer.Exit(begin_or_watch(session, task, watch=watch, as_json=as_json))
 

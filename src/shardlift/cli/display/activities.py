@@ -20,6 +20,9 @@ _QUIET_S = 1.0  # a quick answer needs no sign of work
 def post_watched(client: Client, cluster: str, *path: str, body: Mapping[str, object]) -> Document:
     """Post to the cluster, and return the answer."""
     view = ActivityView(cluster, logs=not can_redraw())
+    only_checks = path[-1] == "checks"
+    if view.logs and not only_checks:
+        log(f"checking {cluster} ...")
 
     def refresh() -> None:
         with suppress(ShardliftError):  # an older server has no such list
@@ -27,7 +30,7 @@ def post_watched(client: Client, cluster: str, *path: str, body: Mapping[str, ob
 
     with nullcontext() if view.logs else Screen(view.draw):
         answer = client.post_slow("clusters", cluster, *path, body=body, meanwhile=refresh)
-    view.end("checked" if path[-1] == "checks" else "prepared")
+    view.end("checked" if only_checks else "prepared")
     return answer
 
 

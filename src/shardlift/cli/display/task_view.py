@@ -11,14 +11,14 @@ from rich.text import Text
 from shardlift.cli.connection.client import Document
 from shardlift.cli.display.following import Followed, between, is_done
 from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.naming import by_name
 from shardlift.cli.display.screen import bar, row, rows_of, spinner
+from shardlift.cli.display.summary import add_next_steps
 from shardlift.model import StepStatus, SubStep, TaskStatus, WaitKind
 from shardlift.summary.phase import Phase
 from shardlift.text.printed import printable
 from shardlift.text.readable import counted, size
 
-QUESTION = "Approve it now? Press y. Any other key leaves it waiting."
+QUESTION = "Or approve it here: press y."
 _ALL_SHOWN = 12  # nodes
 _WAITS_SHOWN = 3  # with more nodes at work, each gets one line
 
@@ -49,6 +49,8 @@ class TaskView:
         if task.get("phase") == Phase.PREPARES:
             row(sheet, spinner(sheet), "hosts", summary.get("detail", "get ready"), between(task["created_at"], None))
         self._add_nodes(sheet, rows_of(sheet) - len(sheet.lines) - len(below.lines) - 1)
+        while below.lines and not below.lines[-1]:
+            below.lines.pop()
         if below.lines:
             sheet.blank().lines.extend(below.lines)
 
@@ -57,7 +59,7 @@ class TaskView:
         summary, needs = self.followed.summary, Sheet(sheet.console)
         if summary["detail"]:
             needs.text(summary["detail"])
-        next_steps(needs, summary, self.followed.told)
+        add_next_steps(needs.blank(), summary, self.followed.told)
         if len(needs.lines) <= room:
             sheet.blank().lines.extend(needs.lines)
         elif (words := "".join(map(str, needs.lines))) != self._printed:
@@ -117,20 +119,6 @@ def of_cluster(sheet: Sheet, live: Document) -> None:
     sheet.fields({"cluster": live.get("health"), "clients": live.get("clients")}, indent=2)
 
 
-def next_steps(sheet: Sheet, summary: Document, task: Document | None = None) -> None:
-    """Add what a person must do. Each command has a line of its own, and calls `task` by its cluster."""
-    for one in summary["commands"]:
-        sheet.command(one)
-    for step in summary["steps"]:
-        commands = [one for one in (step["command"], *(action["command"] for action in step["actions"])) if one]
-        sheet.blank().text(f"{step['title']}{':' if commands or step['text'] else '.'} {step['text']}".strip())
-        for one in commands:
-            sheet.command(one)
-    for action in summary["actions"]:
-        if action["main"] and action["command"]:
-            sheet.blank().text(f"{action['label']}:").command(by_name(action["command"], task or {}))
-
-
 def verdict(followed: Followed) -> tuple[str, str]:
     """Return the state and the sentence of a task that has ended. An older server has no summary."""
     task, summary = followed.task, followed.summary
@@ -157,6 +145,6 @@ def after_verdict(sheet: Sheet, followed: Followed, retry: str, abort: str) -> N
     sheet.blank().fields({"cluster": live.get("health"), "nodes": live.get("releases"), "note": notes}, indent=2)
     if task["status"] == TaskStatus.FAILED and not task["aborting"]:
         steps = [one for one in summary.get("steps", ()) if all(action["kind"] != "retry" for action in one["actions"])]
-        next_steps(sheet, {"commands": (), "steps": steps, "actions": ()})
+        add_next_steps(sheet.blank(), {"commands": (), "steps": steps, "actions": ()}, {})
         sheet.blank().text("Then try again:" if steps else "Remove the cause, then try again:").command(retry)
         sheet.text("Or end the task:").command(abort)

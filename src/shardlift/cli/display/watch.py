@@ -6,6 +6,7 @@ import math
 import sys
 import time
 from contextlib import nullcontext
+from datetime import UTC, datetime
 
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import HERE, Session, next_step
@@ -17,8 +18,9 @@ from shardlift.cli.display.naming import by_name
 from shardlift.cli.display.output import print_json, say, stderr, stdout
 from shardlift.cli.display.questions import at_terminal
 from shardlift.cli.display.screen import Screen, bar, can_redraw, log
+from shardlift.cli.display.summary import add_next_steps
 from shardlift.cli.display.task_log import TaskLog
-from shardlift.cli.display.task_view import QUESTION, TaskView, after_verdict, next_steps, of_cluster, verdict
+from shardlift.cli.display.task_view import QUESTION, TaskView, after_verdict, of_cluster, verdict
 from shardlift.cli.display.upgrade_path import print_upgrade_path
 from shardlift.errors import ShardliftError
 from shardlift.model import TaskStatus, UpgradePathStatus, WaitKind
@@ -26,6 +28,7 @@ from shardlift.model.wait import FOR_PEOPLE
 from shardlift.text.printed import command
 
 INTERRUPTED = 130
+_LOOKS_MAX = 600  # the checks of a hop can take minutes
 _LOOK_S, _KEY_S, _ASKING_S, _PATH_SUMMARY_S = 1.0, 0.1, 2.0, 10.0
 
 
@@ -47,6 +50,9 @@ def watch_task(session: Session, task_id: str, *, as_json: bool, since: int | No
         say(_named(what_is_left(session, cluster_id, again, end), followed))
         return INTERRUPTED
     _print_end(followed)
+    if followed.task["status"] == TaskStatus.SUCCESS and followed.summary.get("state") in {"waiting", "needs_operator"}:
+        follow_path = command("shardlift route watch {}", followed.told.get("cluster_name") or cluster_id)
+        say(f"its upgrade path has further steps; {next_step(session, follow_path)}")
     if as_json:
         print_json(followed.whole())
     return 0 if followed.task["status"] == TaskStatus.SUCCESS else 1
@@ -171,7 +177,7 @@ def _follow_hops(session: Session, path: Document, *, may_ask: bool, is_new: boo
             return path
         shown += 1
         followed = Followed(client.get("tasks", path["hops"][shown - 1]["task_id"], summary=True))
-        hop = f"hop {shown} of {path['hops_total']}" if path["hops_total"] > 1 else ""
+        hop = f"step {shown} of {path['hops_total']}" if path["hops_total"] > 1 else ""
         _Watcher(session, followed, 0 if shown > known else None, may_ask=may_ask, hop=hop).follow()
         _print_end(followed, hop)
         path = client.get("clusters", path["cluster_id"], "route")
@@ -183,7 +189,23 @@ def _goes_on(path: Document, shown: int) -> bool:
     return path["status"] == UpgradePathStatus.RUNNING and path["hop"] <= shown and not for_people
 
 
+def _is_due(path: Document) -> bool:
+    """Return whether Shardlift is about to try a blocked hop again. Its cause may be gone by now."""
+    blocked = (path.get("waits") or {}).get("kind") == WaitKind.HOP_BLOCKED
+    return blocked and (path["look_at"] is None or datetime.fromisoformat(path["look_at"]) <= datetime.now(UTC))
+
+
+def _tried_again(client: Client, path: Document) -> Document:
+    say("checking the next step again ...")
+    for _ in range(_LOOKS_MAX):
+        client.sleep(_LOOK_S)
+        if (now := client.get("clusters", path["cluster_id"], "route")) != path:
+            return now
+    return path
+
+
 def _wait_for_hop(client: Client, path: Document, shown: int) -> Document:
+    path = _tried_again(client, path) if _is_due(path) else path
     if not _goes_on(path, shown):
         return path
     told: Document = {}
@@ -204,7 +226,7 @@ def _draw_path(sheet: Sheet, path: Document) -> None:
     if summary := path.get("summary"):
         sheet.headline(summary["state"], summary["sentence"])
         if path["hops_total"] > 1:
-            bar(sheet, path["hop"] / path["hops_total"], f"{path['hop']} of {path['hops_total']} hops")
+            bar(sheet, path["hop"] / path["hops_total"], f"{path['hop']} of {path['hops_total']} steps")
         sheet.blank().text(summary["detail"], indent=2).blank()
         of_cluster(sheet, path["live"])
     elif path.get("waiting_for"):
@@ -217,11 +239,11 @@ def _print_end_of_path(client: Client, ref: str, path: Document) -> None:
     if path["status"] == UpgradePathStatus.SUCCESS:  # its last hop has said so
         return
     if path["status"] != UpgradePathStatus.RUNNING:
-        _headline(sheet, "warn", f"The upgrade path of {ref} has ended after {done} of {len(hops)} hops.")
+        _headline(sheet, "warn", f"The upgrade path of {ref} has ended after {done} of {len(hops)} steps.")
     elif done == path["hop"]:  # a hop that has failed has said what to do
         if summary := client.get("clusters", path["cluster_id"], "route", summary=True).get("summary"):
             _headline(sheet, summary["state"], f"{summary['sentence']}.")
-            next_steps(sheet.text(summary["detail"], indent=2), summary)
+            add_next_steps(sheet.text(summary["detail"], indent=2).blank(), summary, {})
         else:
             _headline(sheet, "needs_operator", f"The upgrade path waits for {path['waiting_for']}")
     sheet.print()
