@@ -85,7 +85,7 @@ class Terminal:
     def echoes(self) -> bool:
         """Whether the terminal shows what people type, and reads whole lines, as a shell expects it."""
         usual = termios.ECHO | termios.ICANON
-        return termios.tcgetattr(self._side)[3] & usual == usual
+        return bool(termios.tcgetattr(self._side)[3] & usual == usual)
 
     @property
     def frames(self) -> list[Text]:

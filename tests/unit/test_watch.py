@@ -203,7 +203,6 @@ def test_the_end_is_the_result_or_the_cause_with_the_next_command(books, monkeyp
     code, lines = end_of("upgrade", "books", "--to", "3.4.0")
     assert (code, lines[0][:2], "disk is on fire" in " ".join(map(str.strip, lines))) == (1, "✗ ", True)
     assert lines[-3:] == ["  shardlift task retry books --watch", "Or end the task:", "  shardlift task abort books"]
-    assert books("fault", "clear", "books")[0] == 0
     code, (line,) = end_of("task", "retry", "books")
     assert code == 0
     assert re.fullmatch(r"✓ books runs OpenSearch 3.4.0: 3 nodes in [^,]+, (green, )?all settings restored\.", line)

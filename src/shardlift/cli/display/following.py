@@ -82,7 +82,7 @@ class Followed:
         rest_s, turn = self.task["nodes_total"] * _SUMMARY_PER_NODE_S, self._turn()
         if self._summary_of is None or turn[0] != self._summary_of[0]:
             return 0
-        due_s = self._summary_s + (max(rest_s, _SUMMARY_S) if turn == self._summary_of else rest_s)
+        due_s: float = self._summary_s + (max(rest_s, _SUMMARY_S) if turn == self._summary_of else rest_s)
         return max(due_s - time.monotonic(), 0)
 
     def ask_summary(self, client: Client) -> None:
