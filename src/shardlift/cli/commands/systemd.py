@@ -82,7 +82,7 @@ def remove(context: typer.Context, as_json: AsJson = False) -> None:
     if as_json:
         print_json({"kept": kept})
     else:
-        say(f"the service is removed. To delete its data too: `rm -r {SYSTEM_HOME} {SYSTEM_SETTINGS}; userdel {_NAME}`")
+        say(f"the service is removed. To delete its data too:\nrm -r {SYSTEM_HOME} {SYSTEM_SETTINGS}; userdel {_NAME}")
 
 
 def _require_systemd() -> None:

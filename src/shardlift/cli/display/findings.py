@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-import json
-import re
-from collections.abc import Collection, Iterable, Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Collection, Iterable, Mapping
 
 from rich.cells import cell_len
 from rich.text import Text
 
-from shardlift.cli.display.layout import Sheet
+from shardlift.cli.display.layout import Sheet, parts_to_copy
 from shardlift.text.printed import printable
 from shardlift.text.readable import folded
 
 _INDENT = 4
 _RULE_COLUMN_MAX = 100  # further right, the eye loses the line
 _MARK = 2  # columns
-_CODE_OR_REQUEST = re.compile(r"`(?P<code>[^`]++)`|\b(?:PUT|POST|DELETE) [\w%.,*/?=&:~-]++")
 _ENGINES = ("opensearch", "elasticsearch")
 
 
@@ -41,29 +37,12 @@ def add_findings(
 
 def add_remedy(sheet: Sheet, remedy: str, *, indent: int) -> Sheet:
     """Add a text in which each command, and each request that changes something, gets a line of its own."""
-    for words, to_copy in _parts(remedy):
+    for words, to_copy in parts_to_copy(remedy):
         if to_copy:
             sheet.command(words, indent=indent + 2)
         elif plain := words.lstrip(",;:.) ").rstrip("( "):
             sheet.text(plain, indent=indent)
     return sheet
-
-
-def _parts(remedy: str) -> Iterator[tuple[str, bool]]:
-    """Yield each part, and whether it is one to copy."""
-    done = at = 0
-    while found := _CODE_OR_REQUEST.search(remedy, at):
-        code = found["code"]
-        at = found.end() if code else found.start() + len(found[0].rstrip(".,:"))
-        if code and code.count(" ") <= 1 and not code.startswith("shardlift "):
-            continue  # two words, such as `task approve`, only name a command
-        if not code and remedy.startswith(" {", at):
-            with suppress(ValueError, RecursionError):
-                at = json.JSONDecoder().raw_decode(remedy, at + 1)[1]
-        yield remedy[done : found.start()], False
-        yield code or remedy[found.start() : at], True
-        done = at
-    yield remedy[done:], False
 
 
 def _title(sheet: Sheet, state: str, reason: str, rule: str) -> None:

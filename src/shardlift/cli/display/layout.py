@@ -7,8 +7,10 @@ there a paragraph or a row is one line. Tenants, engines and hosts choose many o
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Self
 
 from rich.cells import cell_len
@@ -33,10 +35,10 @@ _MARKS = {
     "ok": ("✓", "+", "green"),
     "later": ("·", ".", "dim"),
 }
-_CODE = re.compile(r"`[^`]++`")
+_CODE = re.compile(r"`[^`]+`")
 _BOUND = "\ue000"  # stands for a space at which no line ends; `printable` lets none through
-_CODE_OR_REQUEST = re.compile(r"(`[^`]++`|\b(?:GET|PUT|POST|DELETE) [\w%*,./?=&-]++ \{[^`]*\})")
-_WORD = re.compile(r"(?:GET |PUT |POST |DELETE )?\S++")
+_CODE_OR_REQUEST = re.compile(r"`(?P<code>[^`]+)`|\b(?:PUT|POST|DELETE) [\w%.,*/?=&:~-]+")
+_WORD = re.compile(r"(?:GET |PUT |POST |DELETE )?\S+")
 
 
 class Sheet:
@@ -160,25 +162,30 @@ def _wrapped(words: str, first_room: int, room: int, *, prose: bool) -> list[str
     if cell_len(words) <= first_room or room > PIPE_WIDTH // 2:
         return [words]
     lines: list[str] = []
-    for at, part in enumerate([words] if prose else _parts(words)):
-        if at % 2:
-            lines += ["", _GAP + part.strip("`")] if not lines else [_GAP + part.strip("`")]
+    for part, to_copy in [(words, False)] if prose else parts_to_copy(words):
+        if to_copy:
+            lines += [_GAP + part] if lines else ["", _GAP + part]
         else:
-            bound = _CODE.sub(lambda code: code[0].replace(" ", _BOUND), part.lstrip(",;. ") if at else part)
+            bound = _CODE.sub(lambda code: code[0].replace(" ", _BOUND), part.lstrip(",;. ") if lines else part)
             lines += (line.replace(_BOUND, " ") for line in _filled(bound, room if lines else first_room, room))
     return lines or [""]
 
 
-def _parts(words: str) -> list[str]:
-    """Return text and what to copy in turns, beginning with text."""
-    parts = [""]
-    for at, piece in enumerate(_CODE_OR_REQUEST.split(words)):
-        # Two words, such as `task approve`, only name a command.
-        if at % 2 and (piece.count(" ") > 1 or piece.startswith("`shardlift ")):
-            parts += [piece, ""]
-        else:
-            parts[-1] += piece
-    return parts
+def parts_to_copy(words: str) -> Iterator[tuple[str, bool]]:
+    """Yield each part of a text, and whether it is one to copy."""
+    done = at = 0
+    while found := _CODE_OR_REQUEST.search(words, at):
+        code = found["code"]
+        at = found.end() if code else found.start() + len(found[0].rstrip(".,:"))
+        if code and code.count(" ") <= 1 and not code.startswith("shardlift "):
+            continue  # two words, such as `task approve`, only name a command
+        if not code and words.startswith(" {", at):
+            with suppress(ValueError, RecursionError):
+                at = json.JSONDecoder().raw_decode(words, at + 1)[1]
+        yield words[done : found.start()], False
+        yield code or words[found.start() : at], True
+        done = at
+    yield words[done:], False
 
 
 def _filled(words: str, first_room: int, room: int) -> Iterator[str]:

@@ -9,7 +9,7 @@ from rich.console import Console
 from shardlift.cli.display.layout import Sheet
 
 _WIDTH_MAX = 120  # that of the source
-_ITEM = re.compile(r"(?:-|\d++\.) ")
+_ITEM = re.compile(r"(?:-|\d+\.) ")
 _CELL_END = re.compile(r"(?<!\\)\|")
 
 
