@@ -1,4 +1,7 @@
-"""What people and programs cost that look at a large cluster: `cluster show`, and an upgrade that they watch."""
+"""What people and programs cost that look at a large cluster: `cluster show`, and an upgrade that they watch.
+
+With `--status`: what `status` costs for many clusters, beside `cluster list` of a release that did not ask them yet.
+"""
 
 from __future__ import annotations
 
@@ -20,21 +23,25 @@ from typing import Any
 
 import httpx
 import psutil
+from earlier_release import python_of
 from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 
+from shardlift.cli.connection.client import Client
 from shardlift.cli.connection.home_server import own_server
+from shardlift.watching.monitor import OLD_S
 
 _POLL_S = 1.0
+_PLAIN_LIST = "c115d9ec"  # its `cluster list` only reads the database
 
 
-def start(home: Path, *words: str) -> subprocess.Popen[bytes]:
-    command, environment = [sys.executable, "-m", "shardlift", *words], {**os.environ, "SHARDLIFT_HOME": str(home)}
+def start(home: Path, *words: str, python: str = sys.executable) -> subprocess.Popen[bytes]:
+    command, environment = [python, "-m", "shardlift", *words], {**os.environ, "SHARDLIFT_HOME": str(home)}
     return subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
 
 @contextmanager
-def running(home: Path, *words: str) -> Iterator[subprocess.Popen[bytes]]:
-    with start(home, *words) as process:
+def running(home: Path, *words: str, python: str = sys.executable) -> Iterator[subprocess.Popen[bytes]]:
+    with start(home, *words, python=python) as process:
         try:
             yield process
         finally:
@@ -138,13 +145,62 @@ def _slower(sums: Mapping[bool, Sequence[float]]) -> float:
     return sums[True][1] / sums[True][0] / (sums[False][1] / sums[False][0])
 
 
+@contextmanager
+def measured(home: Path, python: str, clusters: int) -> Iterator[Callable[..., float]]:
+    """Serve so many simulated clusters. Yield what returns the processor time of a command, with that of the server."""
+    with running(home, "serve", "--port", "0", python=python) as process:
+        while (found := own_server(home)) is None:
+            if process.poll() is not None:
+                sys.exit(f"the server ended with exit code {process.returncode}")
+            time.sleep(0.1)
+        client, server = Client(found), psutil.Process(process.pid)
+        for at in range(clusters):
+            body = {"name": f"shop-{at}", "image": "opensearch:2.19.4", "driver": "sim", "simulation": {"speed": 5000}}
+            begun = client.post("clusters", body=body)
+            if client.get("operations", begun["operation_id"], wait_s=60)["status"] != "SUCCESS":
+                sys.exit(f"cluster {at} was not created")
+
+        def so_far_s() -> float:
+            return sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) + sum(server.cpu_times()[:2])
+
+        def cost_s(*words: str) -> float:
+            before_s = so_far_s()
+            if code := start(home, *words, python=python).wait():
+                sys.exit(f"{' '.join(words)} ended with exit code {code}")
+            return so_far_s() - before_s
+
+        yield cost_s
+
+
+def status(folder: Path, clusters: int, rounds: int) -> None:
+    """Compare in turns. `status` has to ask the clusters whose reading is old, so measure both cases."""
+    with (
+        measured(folder / f"old-{clusters}", python_of(_PLAIN_LIST), clusters) as old,
+        measured(folder / f"new-{clusters}", sys.executable, clusters) as new,
+    ):
+        old("cluster", "list"), new("status"), new("status", "shop-0")  # the first calls import and compile
+        turns = [(old("cluster", "list"), new("status"), new("status", "shop-0")) for _ in range(rounds)]
+        cold = []
+        for _ in range(3):
+            time.sleep(min(OLD_S, clusters))
+            cold.append((old("cluster", "list"), new("status")))
+    for what, found, at in (("status", turns, 1), ("status CLUSTER", turns, 2), ("status, asking all", cold, 1)):
+        ours_s, theirs_s = median(one[at] for one in found), median(one[0] for one in found)
+        print(f"{clusters} clusters, {what}: {ours_s:.2f} s of CPU beside {theirs_s:.2f} s: {ours_s / theirs_s:.2f}")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--nodes", type=int, default=1000)
     parser.add_argument("--seconds", type=float, default=3, help="of each turn")
     parser.add_argument("--rounds", type=int, default=20, help="of four turns")
+    parser.add_argument("--status", type=int, nargs="+", metavar="CLUSTERS", help="measure `status` instead")
     given = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
+        if given.status:
+            for clusters in given.status:
+                status(Path(folder), clusters, given.rounds)
+            return
         few, many = (show(Path(folder), nodes) for nodes in (given.nodes // 10, given.nodes))
         print(f"ten times the nodes: {many / few:.2f} times the CPU")
         upgrade(Path(folder), given.nodes, given.seconds, given.rounds)

@@ -80,7 +80,7 @@ async def _task_of(connection: AsyncConnection, cluster_id: str, *, unfinished: 
     return (_unfinished(rows) or rows[0].id) if rows else None
 
 
-def _unfinished(rows: Sequence[Row[Any]]) -> str | None:
+def _unfinished(rows: Sequence[Row[Any, Any, Any, Any]]) -> str | None:
     """An aborted task counts too: a repeated abort must not reach the task before it."""
     later: set[str] = set()
     for row in rows:

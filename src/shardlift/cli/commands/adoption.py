@@ -69,7 +69,7 @@ def adopt(
     sheet.headline("ok", f"Shardlift knows {name} now: {nodes} with {release_of(cluster)}. Nothing was changed there.")
     if not ssh:
         sheet.text("Without --ssh, you do the work on the hosts: upgrade it with --by-hand.", indent=2)
-    check = command("shardlift check {} --to VERSION", name if project is None else cluster["cluster_id"])
+    check = command("shardlift check {}", name if project is None else cluster["cluster_id"])
     sheet.text("See whether it can be upgraded:").command(check).print()
     reached = found.get("reached", len(cluster["nodes"]) - len(found["silent"]))  # an older server does not say it
     if reached <= 1 < len(cluster["nodes"]):
