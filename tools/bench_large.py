@@ -174,6 +174,7 @@ def measured(home: Path, python: str, clusters: int) -> Iterator[Callable[..., f
 
 def status(folder: Path, clusters: int, rounds: int) -> None:
     """Compare in turns. `status` has to ask the clusters whose reading is old, so measure both cases."""
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or the earlier release would compile its source each time
     with (
         measured(folder / f"old-{clusters}", python_of(_PLAIN_LIST), clusters) as old,
         measured(folder / f"new-{clusters}", sys.executable, clusters) as new,

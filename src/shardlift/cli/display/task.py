@@ -129,7 +129,7 @@ def _step(sheet: Sheet, row: Document, *, verbose: bool) -> tuple[object, ...]:
             f"waits for {progress['waiting_for']}" if progress.get("waiting_for") else words,
             f"{size(left)} left" if left else "",
             f"recovery limit {size(limit)} a second" if limit else "",
-            f"not higher, because {held}" if (held := progress.get("recovery_limit_held_back")) else "",
+            f"held back: {held}" if (held := progress.get("recovery_limit_held_back")) else "",
         )
         words = ", ".join(filter(None, parts))
     name = Text.assemble(sheet.mark(_MARKS[row["status"]]), " ", printable(row["name"]))
