@@ -13,7 +13,6 @@ from shardlift.summary.wording import NOUNS, count, joined, some, text
 from shardlift.text.printed import command
 
 _VERBS = {Phase.APPROVAL: "approve", Phase.PAUSED: "resume", Phase.PAUSES: "resume", Phase.FAILED: "retry"}
-_REMOVALS = {"remove_windows": "--no-windows", "remove_gates": "--no-gates"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +122,9 @@ def in_a_terminal(standing: Standing, choice: str = "") -> str:
     """Return the command for the choice with this key, or else for the next step."""
     if standing.task is None or standing.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
         return command("shardlift route {} {}", "abort" if choice == "abort" else "show", standing.cluster.name)
-    if choice in _REMOVALS:
-        return command("shardlift task policy {} {}", standing.task.id, _REMOVALS[choice])
+    if choice == "remove_windows":
+        return command("shardlift task policy {} --no-windows", standing.task.id)
+    if choice == "remove_gates":
+        return command("shardlift task policy {} --no-gates", standing.task.id)
     verb = "abort" if choice == "abort" else _VERBS.get(standing.phase, "watch")
     return command("shardlift task {} {}", verb, standing.task.id)
