@@ -28,9 +28,9 @@ def tasks(shardlift, name: str) -> list[dict]:
 
 
 def test_clusters_go_in_the_typed_order_each_after_its_snapshot(two) -> None:
-    code, group, _ = two("upgrade", "staging", "prod", *TO, "--snapshot", "--watch", "--json")
-    assert (code, group["status"]) == (0, "SUCCESS")
-    assert group["summary"]["sentence"] == "All 2 clusters are upgraded to OpenSearch 3.4.0"
+    code, group, err = two("upgrade", "staging", "prod", *TO, "--snapshot", "--watch", "--json")
+    assert (code, group["status"], err.count("does the work itself")) == (0, "SUCCESS", 1)
+    assert group["summary"]["sentence"] == "Both clusters are upgraded to OpenSearch 3.4.0"
     assert [(one["name"], one["route"]["snapshot"]) for one in group["clusters"]] == [("staging", True), ("prod", True)]
     assert tasks(two, "staging")[0]["ended_at"] <= tasks(two, "prod")[0]["created_at"]
     for one in group["clusters"]:
@@ -71,9 +71,9 @@ def test_nothing_begins_unless_all_clusters_can(two) -> None:
 
 
 def test_the_report_of_a_check_has_what_a_change_request_asks_for(two, tmp_path: Path) -> None:
-    chosen = ("--canary", "--window", "Sat 1:00-5:00 UTC", "--gate", "heap_percent=85")
-    code, out, _ = two("check", "prod", *TO, *chosen, "--report", str(tmp_path / "plan.html"))
-    assert (code, "--gate heap_percent=85 --window" in out) == (0, True)
+    chosen = ("--canary", "--window", "Sat 01:00-05:00 UTC", "--gate", "heap_percent=85")
+    code, out, err = two("check", "prod", *TO, *chosen, "--report", str(tmp_path / "plan.html"))
+    assert (code, "--gate heap_percent=85 --window" in out) == (0, True), err
     facts = dict(re.findall("<dt>(.*)</dt><dd>(.*)</dd>", (tmp_path / "plan.html").read_text()))
     assert [facts[name] for name in ("Runs", "Maintenance window", "Gates")] == [
         "OpenSearch 2.19.4", "sat 01:00-05:00 UTC", "heap_percent=85"

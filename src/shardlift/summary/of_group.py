@@ -127,7 +127,7 @@ def _summary(lines: Sequence[Line], goal: str, you: str) -> Summary:
     left = [one for one in lines if one.state not in {State.OK, State.UNKNOWN}]
     so_far = f"{done} of {count(len(lines), 'cluster')} {'is' if done == 1 else 'are'} upgraded to {goal}"
     if done == len(lines):
-        who = text("{} is", lines[0].cluster.name) if done == 1 else f"All {done} clusters are"
+        who = {1: text("{} is", lines[0].cluster.name), 2: "Both clusters are"}.get(done, f"All {done} clusters are")
         return Summary(State.OK, text("{} upgraded to {}", who, goal))
     if not left:
         return Summary(State.UNKNOWN, f"The group was ended: {so_far}")

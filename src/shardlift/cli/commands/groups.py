@@ -162,4 +162,6 @@ def _print(group: Document) -> None:
     if summary["detail"]:
         sheet.text(summary["detail"], indent=2)
     rows = [(sheet.mark(one["state"]), one["name"], one["text"]) for one in group["clusters"]]
-    sheet.blank().table(("", "", ""), rows, indent=2).print()
+    if group.get("status") != UpgradePathStatus.SUCCESS:  # then all lines would say the same
+        sheet.blank().table(("", "", ""), rows, indent=2)
+    sheet.print()

@@ -99,6 +99,7 @@ class Session:
     def __init__(self, application: Application | None = None) -> None:
         self.url: str | None = None
         self.verbose = False
+        self.works_here = False  # it has said so; a group has several paths
         self._application = application
 
     @property

@@ -151,8 +151,9 @@ def watch_upgrade_path(session: Session, ref: str, *, as_json: bool, is_new: boo
     client, again = session.client(), command("shardlift route watch {}", ref)
     try:
         path = client.get("clusters", ref, "route")
-        if path["status"] == UpgradePathStatus.RUNNING and not session.served():
+        if path["status"] == UpgradePathStatus.RUNNING and not session.served() and not session.works_here:
             say(HERE)
+            session.works_here = True
         with working(session, path["cluster_id"], path=True):
             path = _follow_hops(session, path, may_ask=not as_json, is_new=is_new)
         _print_end_of_path(client, ref, path)
