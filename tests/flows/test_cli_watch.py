@@ -213,7 +213,7 @@ def test_the_question_ends_with_a_signal_or_the_approval_of_somebody_else(books:
                 person.process.send_signal(number)
                 assert (person.end(), person.echoes) == (code, True)
         with terminal(watch, fast_home, env={"TERM": "dumb"}) as person:
-            person.until("waits for approval.*press y")
+            assert f"\n  shardlift task approve {task_of(books)['task_id']}\n" in person.until("press y")
             assert books("task", "approve", "books")[0] == 0
             assert (person.end(), person.echoes) == (0, True)
     assert logged(person.screen)[-1].startswith("books runs OpenSearch 3.4.0")

@@ -28,9 +28,13 @@ _BAR_MIN = 10
 _SIGNALS = (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP)
 
 
-def log(words: str) -> None:
-    """Print one line of a log on stderr, with the time in UTC."""
-    Sheet(stderr()).text(words, lead=Text(f"{datetime.now(UTC):%H:%M:%S} ", "dim")).print()
+def log(words: str, command: str = "") -> None:
+    """Print one line of a log on stderr, with the time in UTC. In a narrow terminal, `command` gets one of its own."""
+    sheet, lead = Sheet(stderr()), Text(f"{datetime.now(UTC):%H:%M:%S} ", "dim")
+    sheet.text(f"{words}: {command}" if command else words, lead=lead)
+    if command and len(sheet.lines) > 1:
+        sheet = Sheet(sheet.console).text(f"{words}:", lead=lead).command(command)
+    sheet.print()
 
 
 def in_background(file: IO[str]) -> bool:

@@ -79,22 +79,22 @@ class TaskLog:
             self._say(f"{row['node']}: {words}")
 
     def _of_task(self, task: Document) -> None:
-        waits, state = task.get("waits"), ""
+        waits, state, command = task.get("waits"), "", ""
         if waits and (waits["kind"] != WaitKind.OTHER or task["at_rest"] or task["waiting_for"]):
             # The ways out of other waits, such as --no-windows, are not the next step.
-            needed = waits["kind"] in {WaitKind.APPROVAL, WaitKind.PAUSE}
-            commands = commands_for(waits["actions"], waits["evidence"]) if needed else ()
-            state = ": ".join((f"waits for {waits['reason']}", *commands))
+            if waits["kind"] in {WaitKind.APPROVAL, WaitKind.PAUSE}:
+                command = "".join(commands_for(waits["actions"], waits["evidence"])[:1])
+            state = f"waits for {waits['reason']}"
         elif task["aborting"]:
             state = "ends at the next safe point, because somebody has aborted it"
         elif task.get("paused"):
             state = "pauses before the next node"
         if state != self._state:
             self._state = state
-            self._say(state or "goes on")
+            self._say(state or "goes on", command)
         elif waits and not state and time.monotonic() > self._said_s + _SILENT_MAX_S:
             self._say(f"still waits for {waits['reason']}")
 
-    def _say(self, words: str) -> None:
+    def _say(self, words: str, command: str = "") -> None:
         self._said_s = time.monotonic()
-        log(words)
+        log(words, command)
