@@ -76,7 +76,10 @@ class TaskView:
                 return
             del sheet.lines[first:]
         done = sum(is_done(rows[-1]) for rows in nodes.values())
-        shown = at_work if len(at_work) <= room - 2 else at_work[: max(room - 3, 1)]
+        shown = at_work
+        if len(at_work) > room - 2:  # in a batch, most nodes wait for the one whose sub-step runs
+            shown = sorted(at_work, key=lambda name: all(one["status"] != StepStatus.RUNNING for one in nodes[name]))
+            del shown[max(room - 3, 1) :]
         if done:
             row(sheet, sheet.mark("ok"), "", f"{counted(done, 'node')} done")
         self._add_each(sheet, shown, brief=len(at_work) > _WAITS_SHOWN)
@@ -105,6 +108,8 @@ class TaskView:
         step, progress = f"{now['name']} ({now['order']} of {len(rows) - 1})", now["progress"]
         if now["status"] == StepStatus.FAILED:
             return sheet.mark("trouble"), f"{step}: failed", ""
+        if now["status"] == StepStatus.WAITING:
+            return sheet.mark("running"), f"next: {step}", ""
         if followed.waits_for_people == WaitKind.APPROVAL:
             return sheet.mark("needs_operator"), "canary, waits for approval", ""
         if followed.waits_for_people:
