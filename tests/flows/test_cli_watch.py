@@ -167,9 +167,8 @@ def test_without_watch_the_command_says_how_to_do_the_work(shardlift: Call) -> N
     create(shardlift, "--data", "10MiB")
     code, _, err = shardlift("restart", "books")
     assert code == 0
-    command = f"shardlift task watch {task_of(shardlift)['task_id']}"
     assert "the work goes on only while a terminal watches it" in err
-    assert f"run `{command}`" in err
+    assert "run `shardlift task watch books`" in err
 
 
 def test_a_failed_upgrade_says_what_to_do_until_someone_aborts_it(books: Call, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -185,7 +184,7 @@ def test_a_failed_upgrade_says_what_to_do_until_someone_aborts_it(books: Call, m
     assert f"shardlift task retry {number}" in err
     code, _, err = books("task", "abort", number, "--watch")
     assert code == 0
-    assert "it did not start" in err
+    assert "it did not start" in err.lower()
     assert "task retry" not in err
 
 

@@ -13,7 +13,7 @@ from shardlift.model.task import WORK_DONE_AT
 from shardlift.model.wait import FOR_PEOPLE
 from shardlift.text.readable import duration
 
-_WAIT_S, _SUMMARY_S = 10, 5
+WAIT_S, _SUMMARY_S = 10, 5
 # The server needs time for each node to compute an ETA, more for a summary, and does the upgrade with the same thread.
 _REST_PER_NODE_S, _REST_MAX_S, _SUMMARY_PER_NODE_S = 0.002, 2.0, 0.02
 
@@ -71,7 +71,7 @@ class Followed:
                 self._changed.append(row)
         self.task = task
 
-    def wait(self, client: Client, *, rest: bool = True, wait_s: int = _WAIT_S) -> None:
+    def wait(self, client: Client, *, rest: bool = True, wait_s: int = WAIT_S) -> None:
         """Wait for the next change. `rest`: a large task may change several times in between."""
         if rest:
             client.sleep(min(self.task["nodes_total"] * _REST_PER_NODE_S, _REST_MAX_S))

@@ -153,3 +153,5 @@ def after_verdict(sheet: Sheet, followed: Followed, retry: str, abort: str) -> N
         add_next_steps(sheet.blank(), {"commands": (), "steps": steps, "actions": ()}, {})
         sheet.blank().text("Then try again:" if steps else "Remove the cause, then try again:").command(retry)
         sheet.text("Or end the task:").command(abort)
+    elif summary.get("state") == "trouble":
+        add_next_steps(sheet.blank(), summary, {})

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import HERE, Session, next_step
-from shardlift.cli.display.following import Followed
+from shardlift.cli.display.following import WAIT_S, Followed
 from shardlift.cli.display.interruption import what_is_left, working
 from shardlift.cli.display.keys import listening
 from shardlift.cli.display.layout import Sheet
@@ -81,7 +81,7 @@ class _Watcher:
                 if self._may_ask and followed.waits_for_people == WaitKind.APPROVAL:
                     self._ask()
                 elif self._screen:
-                    followed.wait(self._client, wait_s=max(math.ceil(followed.summary_in_s()), 1))
+                    followed.wait(self._client, wait_s=min(max(math.ceil(followed.summary_in_s()), 1), WAIT_S))
                 else:
                     followed.wait(self._client)
                 self._show()
