@@ -110,10 +110,9 @@ class TaskView:
             return sheet.mark("trouble"), f"{step}: failed", ""
         if now["status"] == StepStatus.WAITING:
             return sheet.mark("running"), f"next: {step}", ""
-        if followed.waits_for_people == WaitKind.APPROVAL:
-            return sheet.mark("needs_operator"), "canary, waits for approval", ""
-        if followed.waits_for_people:
-            return sheet.mark("needs_operator"), f"{step}: waits for an operator", ""
+        if kind := followed.waits_for_people:
+            asks = "canary, waits for approval" if kind == WaitKind.APPROVAL else f"{step}: waits for an operator"
+            return sheet.mark("needs_operator"), asks, ""
         if progress.get("waiting_for") and progress.get("kind") != WaitKind.APPROVAL and not brief:
             left = progress.get("bytes_left")
             step += f": waits for {progress['waiting_for']}{f'; {size(left)} left' if left else ''}"
