@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import re
 import shlex
+from pprint import pformat
 
 import pytest
 from rich.text import Text
 
 from tests.support.clusters.adopted_nodes import start  # noqa: F401 - a fixture
+from tests.support.clusters.rest_cluster import Member, RestCluster, serving
 from tests.support.terminal import too_wide
 from tests.unit.test_tools import load_tool
 
 NAME = "orders-of-the-western-warehouses"  # as long as a name may be
 SIMULATED = "--driver sim --data 1MiB --indices 2 --speed 5000"
-# Each line has the exit code, and a command. NAME, URL, AK and FOLDER stand for values.
+# Each line has the exit code, and a command. NAME, URL, LARGE, AK and FOLDER stand for values.
 SCRIPTS = {
     "tasks": f"""
         0 cluster create NAME --image opensearch:2.19.4 --zones west-1a,west-1b,west-1c {SIMULATED}
@@ -68,9 +70,9 @@ SCRIPTS = {
         0 route abort NAME
     """,
     "existing clusters": """
-        0 check URL
+        0 check LARGE
         0 cluster adopt NAME URL
-        0 cluster hook NAME --command /bin/true
+        0 cluster hook NAME --command '/bin/true {action} {node}'
         0 cluster show NAME
         2 cluster inspect NAME
         0 host add NAME spare-host-1.western-warehouses.example --zone west-1c
@@ -118,6 +120,12 @@ NOT_HERE = {
 }
 
 
+@pytest.fixture
+def large():
+    with serving(RestCluster(tuple(Member(f"{NAME}-{at}", zone=f"z{at % 3}") for at in range(100)))) as url:
+        yield url
+
+
 def test_the_scripts_have_every_command(monkeypatch):
     used = "".join(SCRIPTS.values())
     missing = {name for name in load_tool("reference", monkeypatch).leaves() if not re.search(rf"\d {name}\b", used)}
@@ -125,10 +133,10 @@ def test_the_scripts_have_every_command(monkeypatch):
 
 
 @pytest.mark.parametrize("script", SCRIPTS)
-def test_all_fits_80_columns_and_has_no_inner_words(script, shardlift, start, tmp_path, monkeypatch):  # noqa: F811
+def test_all_fits_80_columns_and_has_no_inner_words(*, script, shardlift, start, large, tmp_path, monkeypatch):  # noqa: F811
     monkeypatch.setenv("FORCE_COLOR", "1")  # Rich then takes the output for a terminal
     monkeypatch.setenv("COLUMNS", "80")
-    values = {"NAME": NAME, "FOLDER": str(tmp_path), "URL": start().url, "AK": ""}
+    values = {"NAME": NAME, "FOLDER": str(tmp_path), "URL": start().url, "AK": "", "LARGE": large}
     wrong = {}
     for line in SCRIPTS[script].strip().splitlines():
         expected, *words = shlex.split(re.sub("|".join(values), lambda found: values[found[0]], line))
@@ -139,4 +147,4 @@ def test_all_fits_80_columns_and_has_no_inner_words(script, shardlift, start, tm
         inner = [] if words[0] == "docs" else re.findall(r"\bNone\b|UPGRADING|_1\.0\.0_|\b1 (?:indices|nodes)", shown)
         if faults := [*too_wide(shown, 80), *inner, *([(code, err)] if code != int(expected) else [])]:
             wrong[line.strip()] = sorted(set(map(str, faults)))
-    assert wrong == {}
+    assert not wrong, pformat(wrong, width=200)

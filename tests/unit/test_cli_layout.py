@@ -39,9 +39,9 @@ def test_a_command_or_a_request_gets_a_line_of_its_own_however_long():
     assert lines(sheet(28).text(said, lead="remedy: ")) == [
         "remedy: after `task pause`,",
         "        run",
-        "          shardlift reindex production --for 3.8",
+        "  shardlift reindex production --for 3.8",
         "        or",
-        f"          {put}",
+        f"  {put}",
         "        then try again",
     ]
     assert lines(sheet(PIPE_WIDTH).text(said)) == [said]

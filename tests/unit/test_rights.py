@@ -207,9 +207,9 @@ async def test_a_viewer_starts_no_check_that_works_on_hosts(own: World) -> None:
     await add_cluster_over_ssh(own)
     viewer = replace(own, mine=await own.service.keys.create(own.mine.project_id, viewer=True))
     for check in ("checks", "plan", "route/checks"):
-        refused = await viewer.call("POST", f"/api/v1/clusters/far/{check}", body={})
+        refused = await viewer.call("POST", f"/api/v1/clusters/far/{check}", body={"batch_size": 0})
         assert "works on its hosts" in assert_error(refused, 403, "CSS.0010")["message"]
-        assert_error(await own.call("POST", f"/api/v1/clusters/far/{check}", body={}), 400, "CSS.0001")
+        assert_error(await own.call("POST", f"/api/v1/clusters/far/{check}", body={"batch_size": 0}), 400, "CSS.0001")
         assert (await viewer.call("POST", f"/api/v1/clusters/books/{check}", body={"image": NEW})).status_code == 200
 
 

@@ -23,8 +23,9 @@ from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import client_of, session_of
 from shardlift.cli.display.activities import post_watched
 from shardlift.cli.display.check import check_sheet
+from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.operations import pull_for
-from shardlift.cli.display.output import AsJson, print_json
+from shardlift.cli.display.output import AsJson, print_json, stdout
 from shardlift.cli.options.common import ByHand, ClusterRef, Gate, HostCommand, Verbose, Window, policy_body
 from shardlift.cli.options.completion import cluster_names
 from shardlift.cli.options.login import (
@@ -41,7 +42,7 @@ from shardlift.cli.options.login import (
 from shardlift.errors import RefusedError, ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Strategy, Version
-from shardlift.text.printed import command, named, printable
+from shardlift.text.printed import command, named
 from shardlift.text.readable import release_name
 
 ClusterOrUrl = Annotated[
@@ -248,14 +249,17 @@ def print_runbook(found: Document, *, as_json: bool) -> None:
     if as_json:
         print_json(found)
         return
-    heading: str | None = None
+    sheet, heading = Sheet(stdout(), prose=True), None
     for action in found["actions"]:
         if action["node"] != heading:
             after = "Before the first node" if heading is None else "After the last node"
-            title = named(action["node"]) if action["node"] else after
-            typer.echo(f"## {title}\n" if heading is None else f"\n## {title}\n")
+            sheet.blank().text(f"## {named(action['node']) if action['node'] else after}", style="bold").blank()
             heading = action["node"]
         where = named(action["where"]) if action["where"] == action["node"] else action["where"]
-        typer.echo(printable(f"- {where}: {action['command']}"))
+        if sheet.console.is_terminal:
+            sheet.text(f"- {where}:").command(action["command"], indent=4)
+        else:
+            sheet.text(f"- {where}: {action['command']}")
         if action["until"]:
-            typer.echo(printable(f"  until {action['until']}"))
+            sheet.text(f"until {action['until']}", indent=2)
+    sheet.print()

@@ -86,9 +86,13 @@ class Sheet:
         first = Text.assemble(" " * indent, lead if isinstance(lead, Text) else printable(lead))
         hang = first.cell_len if hang is None else hang
         line, *rest = _wrapped(printable(words), self.width - first.cell_len, self.width - hang, prose=self._prose)
+        if first.plain.strip() and first.cell_len + cell_len(line) > self.width and self.width < PIPE_WIDTH:
+            line, rest = "", [line, *rest]
         self.lines.append(Text.assemble(first, (line, style)))
         self.lines[-1].rstrip()
-        self.lines += [Text.assemble(" " * hang, (one, style)) for one in rest]
+        for one in rest:  # what cannot be broken begins further left
+            at = hang if hang + cell_len(one) <= self.width else min(hang, indent + len(_GAP))
+            self.lines.append(Text.assemble(" " * at, (one if at == hang else one.lstrip(), style)))
         return self
 
     def command(self, words: str, *, indent: int = 2) -> Self:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from itertools import takewhile
 
 from rich.console import Console
 
@@ -30,9 +31,10 @@ def print_page(page: str, console: Console) -> None:
 
 def _add_block(sheet: Sheet, lines: list[str]) -> None:
     if lines[0].startswith("|"):
-        head, _, *rows = ([cell.strip() for cell in _CELL_END.split(line)[1:-1]] for line in lines)
-        sheet.table(head, rows)
-        return
+        table = list(takewhile(lambda line: line.startswith("|"), lines))
+        head, _, *rows = ([cell.strip() for cell in _CELL_END.split(line)[1:-1]] for line in table)
+        sheet.table(head, rows).blank()
+        lines = lines[len(table) :]
     paragraphs: list[str] = []
     for line in lines:
         if not paragraphs or _ITEM.match(line) or paragraphs[-1].startswith("#"):

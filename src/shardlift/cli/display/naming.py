@@ -5,8 +5,9 @@ Logs, messages and JSON keep the id, because people read them later, when the na
 
 from __future__ import annotations
 
+import shlex
+
 from shardlift.cli.connection.client import Document
-from shardlift.text.printed import command
 
 
 def by_name(words: str, task: Document) -> str:
@@ -14,4 +15,4 @@ def by_name(words: str, task: Document) -> str:
 
     Only a task that was read with `summary=True` has that word. With any other, the id stays.
     """
-    return words.replace(task["task_id"], command("{}", task["ref"])) if task.get("ref") else words
+    return words.replace(task["task_id"], shlex.quote(task["ref"])) if task.get("ref") else words
