@@ -122,7 +122,7 @@ def test_all_clusters_begin_with_those_that_need_a_person(books) -> None:
     assert books("status") == (0, """\
 1 of 8 clusters is in trouble, and 1 waits for you.
 
-✗ logs   Disk full: logs-ess-esn-1-1 is above the flood-stage watermark, so writes fail
+✗ logs   Disk full: logs-ess-esn-1-1 is above the flood-stage watermark
 ◆ books  Paused until someone resumes it
 ✓ 6 more are green; 6 can be upgraded (--all lists them)
 
