@@ -144,7 +144,8 @@ def test_all_fits_80_columns_and_has_no_inner_words(*, script, shardlift, start,
         shown = re.sub(r"\r?\x1b\[(?:1A|2K|\?25[hl])", "\n", out + err)
         if "key create" in line:
             values["AK"] = re.search(r"^ak +(\w+)", Text.from_ansi(out).plain, re.MULTILINE)[1]
-        inner = [] if words[0] == "docs" else re.findall(r"\bNone\b|UPGRADING|_1\.0\.0_|\b1 (?:indices|nodes)", shown)
+        quoted = words[0] == "docs" or "--verbose" in words  # the manual, and the journal as CSS shows it
+        inner = [] if quoted else re.findall(r"\bNone\b|UPGRADING|_1\.0\.0_|\b1 (?:indices|nodes)", shown)
         if faults := [*too_wide(shown, 80), *inner, *([(code, err)] if code != int(expected) else [])]:
             wrong[line.strip()] = sorted(set(map(str, faults)))
     assert not wrong, pformat(wrong, width=200)
