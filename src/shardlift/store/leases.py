@@ -34,6 +34,7 @@ _TRUSTED = 0.75
 # While its renewal is late, the owner reads the row this often. Whoever takes such a lease waits until it has done so.
 _LATE_LOOK_S, _TAKEOVER_WAIT_S = 0.1, 0.5
 _RELEASED_S, _CLAIM_POLL_S = 3.0, 0.5
+_SHORTEST_S = 1e-6  # of a wait; a shorter one is a rounding error, and lets no virtual time pass
 _LATE_MAX = 4  # times that one request begins again
 _STILL_OURS = "SELECT 1 FROM cluster WHERE id = :id AND epoch = :epoch AND lease_owner = :owner AND lease_until > 0"
 
@@ -261,7 +262,7 @@ class Leases:
         while True:  # ends by the clock
             lease = await self.claim(cluster_id)
             left_s = end_s - self._clock.elapsed_s()
-            if lease is not None or left_s <= 0:
+            if lease is not None or left_s < _SHORTEST_S:
                 return lease
             mark = await self._database.wait_change(mark, min(left_s, _CLAIM_POLL_S))
 

@@ -17,7 +17,7 @@ import structlog
 from shardlift.trials.paths.scenario import FIRST_SEED, draw_path
 from shardlift.trials.paths.trial import PathTrial
 from shardlift.trials.scenario import draw
-from shardlift.trials.time import run_virtual
+from shardlift.trials.time import DeadlockError, run_virtual
 from shardlift.trials.trial import Trial, Verdict, make_template
 
 _AT_ONCE = 4
@@ -42,7 +42,10 @@ def run_trial(seed: int, home: Path, template: Path) -> Verdict:
             return await PathTrial(draw_path(seed), home, template).run()
         return await Trial(draw(seed), home, template).run()
 
-    return run_virtual(inside())
+    try:
+        return run_virtual(inside())
+    except DeadlockError as error:
+        return Verdict(seed, "broken", violations=(str(error),), virtual_s=0.0, kills=0, retries=0, transcript=())
 
 
 def trials(seeds: Iterable[int], home: Path, jobs: int) -> Iterator[Verdict]:
