@@ -98,15 +98,14 @@ class Snapshots:
         indices = ",".join(listed(indices))
         _check_indices(indices)
         note("snapshot.create", subject=name)
-        async with self._acting(cluster) as engine:
-            return await self._create(cluster, engine, name, indices, Note(description))
+        async with self._acting(cluster) as (engine, lease):
+            return await self._create(lease, cluster, engine, name, Note(description), indices=indices)
 
     @needs(Right.INTERNAL)
     async def create_under(self, lease: Lease, cluster: Cluster, name: str, description: str) -> Snapshot:
         """Start a snapshot of all indices, for a job that holds the lease. Raises as `create` does."""
         async with self._backend.engine(cluster) as engine:
-            lease.check()
-            return await self._create(cluster, engine, name, "", Note(description))
+            return await self._create(lease, cluster, engine, name, Note(description))
 
     @needs(Right.TAKE_SNAPSHOTS)
     async def delete(self, cluster: Cluster, ref: str) -> None:
@@ -115,7 +114,7 @@ class Snapshots:
         Raises NotFoundError, BusyError, and RefusedError if an index is mounted from it.
         """
         note("snapshot.delete", project_id=cluster.project_id, cluster_id=cluster.id)
-        async with self._acting(cluster) as engine:
+        async with self._acting(cluster) as (engine, lease):
             found = [one for one in await self._list(cluster, engine, ()) if ref in {one.id, one.seen.name}]
             if not found:
                 raise NotFoundError(
@@ -125,7 +124,7 @@ class Snapshots:
                     remedy=f"`{command('shardlift snapshot list {}', cluster.name)}` shows them",
                 )
             note("snapshot.delete", subject=found[0].seen.name)
-            await _delete(cluster, engine, found[:1])
+            await _delete(lease, cluster, engine, found[:1])
 
     @needs(Right.TAKE_SNAPSHOTS)
     async def configure(self, cluster: Cluster, settings: SnapshotSettings, *, delete_automatic: bool = False) -> None:
@@ -137,8 +136,10 @@ class Snapshots:
         note("snapshot.policy", project_id=cluster.project_id, cluster_id=cluster.id)
         _check_settings(settings)
         if delete_automatic:
-            async with self._acting(cluster) as engine:
-                await _delete(cluster, engine, [one for one in await self._automatic(cluster, engine) if one.automatic])
+            async with self._acting(cluster) as (engine, lease):
+                await _delete(
+                    lease, cluster, engine, [one for one in await self._automatic(cluster, engine) if one.automatic]
+                )
         before = cluster.snapshots
         same = (before.automatic, before.period, before.frequency) == (
             settings.automatic,
@@ -179,16 +180,16 @@ class Snapshots:
 
     async def _take_due(self, wanted: AutomaticSnapshots, name: str) -> None:
         cluster = await self._store.cluster(wanted.cluster_id)
-        async with self._acting(cluster) as engine:
+        async with self._acting(cluster) as (engine, lease):
             listed = await self._automatic(cluster, engine, name)
             # Another cluster's snapshot may have the name. Then this one fails, and the log says so.
             if name in {one.seen.name for one in listed if not one.seen.foreign}:
                 return  # a crash came between the snapshot and its record
-            await self._expire(cluster, engine, listed)
-            await self._create(cluster, engine, name, wanted.settings.indices, Note(automatic=True))
+            await self._expire(lease, cluster, engine, listed)
+            await self._create(lease, cluster, engine, name, Note(automatic=True), indices=wanted.settings.indices)
             _log.info("automatic snapshot", cluster=cluster.name, snapshot=name)
 
-    async def _expire(self, cluster: Cluster, engine: Engine, listed: tuple[Snapshot, ...]) -> None:
+    async def _expire(self, lease: Lease, cluster: Cluster, engine: Engine, listed: tuple[Snapshot, ...]) -> None:
         """Delete automatic snapshots that are too old, but never the newest good one, nor one that an index needs."""
         before = self._clock.now() - timedelta(days=cluster.snapshots.keep_days)
         automatic = [one for one in listed if one.automatic]
@@ -197,13 +198,15 @@ class Snapshots:
             if one is newest or one.seen.started_at is None or one.seen.started_at >= before:
                 continue
             try:
-                await _delete(cluster, engine, [one])
+                await _delete(lease, cluster, engine, [one])
             except (EngineError, RefusedError) as error:  # no reason to go without a new snapshot
                 _log.warning("old snapshot stays", cluster=cluster.name, snapshot=one.seen.name, error=error.message)
 
     # inside
 
-    async def _create(self, cluster: Cluster, engine: Engine, name: str, indices: str, about: Note) -> Snapshot:
+    async def _create(
+        self, lease: Lease, cluster: Cluster, engine: Engine, name: str, about: Note, *, indices: str = ""
+    ) -> Snapshot:
         repository = await _repository(cluster, engine, writes=True)
         listed = await engine.snapshots(repository, ())
         running = next((one.name for one in listed if one.state is SnapshotState.RUNNING), None)
@@ -221,9 +224,10 @@ class Snapshots:
             )
         await self._require_room(cluster, names, name)
         if kind_of(cluster.driver).created:
-            await self._add_repository(cluster, engine)
+            await self._add_repository(lease, cluster, engine)
         # The note comes first: if the answer is lost or we crash, an automatic snapshot must still expire.
         await self._kept.write_note(cluster.id, name, about, names)
+        lease.check()
         try:
             await engine.take_snapshot(repository, name, indices or "*")
         except EngineError as error:
@@ -251,13 +255,14 @@ class Snapshots:
                 f"`{command('shardlift snapshot delete {} NAME', cluster.name)}`, and nobody can restore it any more",
             )
 
-    async def _add_repository(self, cluster: Cluster, engine: Engine) -> None:
+    async def _add_repository(self, lease: Lease, cluster: Cluster, engine: Engine) -> None:
         provisioner = able(self._backend.hosts(cluster), Provisioner, "create a folder for snapshots")
         folder = await provisioner.snapshot_folder(cluster.nodes[0])
         rates = {
             "max_snapshot_bytes_per_sec": cluster.snapshots.max_snapshot_rate,
             "max_restore_bytes_per_sec": cluster.snapshots.max_restore_rate,
         }
+        lease.check()
         try:
             await engine.add_repository(
                 REPOSITORY, {"location": folder, **{key: rate for key, rate in rates.items() if rate}}
@@ -292,16 +297,16 @@ class Snapshots:
         return tuple(sorted(found, key=_started_s, reverse=True))
 
     @asynccontextmanager
-    async def _acting(self, cluster: Cluster) -> AsyncIterator[Engine]:
+    async def _acting(self, cluster: Cluster) -> AsyncIterator[tuple[Engine, Lease]]:
         """The cluster's engine, with the right to change something. Raises BusyError when another has that right."""
         require_free(cluster)
-        async with self._held(cluster.id):
+        async with self._held(cluster.id) as lease:
             require_free(await self._store.cluster(cluster.id))  # a task may have begun while we waited for the lease
             async with self._backend.engine(cluster) as engine:
-                yield engine
+                yield engine, lease
 
 
-async def _delete(cluster: Cluster, engine: Engine, snapshots: Sequence[Snapshot]) -> None:
+async def _delete(lease: Lease, cluster: Cluster, engine: Engine, snapshots: Sequence[Snapshot]) -> None:
     """Delete these snapshots, or none if an index needs one. Elasticsearch itself would delete it all the same."""
     if not snapshots:
         return
@@ -310,6 +315,7 @@ async def _delete(cluster: Cluster, engine: Engine, snapshots: Sequence[Snapshot
         _require_unneeded(one.seen, mounts)
     repository = await _repository(cluster, engine)
     for one in snapshots:
+        lease.check()
         await engine.delete_snapshot(repository, one.seen.name)
 
 
