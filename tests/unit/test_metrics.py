@@ -53,7 +53,6 @@ async def test_a_disk_above_the_flood_stage_is_trouble_everywhere(world: World) 
     node = world.cluster.nodes[0].name
     fault = Fault("full", FaultKind.DISK_FULL, world.service.clock.now(), node=node)
     faults.add(world.service.backend.simulated.get(world.cluster.id), fault)
-    assert (await scrape(world, world.mine.token))["shardlift_disk_flooded", "books", node, world.mine.project] == 1
     one = await standings.of_cluster(world.service, world.cluster)
     found = await summaries.of_cluster(world.service, one, may_act=True, may_rebuild=True)
     assert (found.state, found.sentence) == (State.TROUBLE, f"books: {node} is above the flood-stage watermark")

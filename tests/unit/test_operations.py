@@ -10,6 +10,7 @@ from shardlift.access.audit import Act, acting
 from shardlift.images.store import ImageStore
 from shardlift.service.operations import OperationStatus, Progress
 from shardlift.store.database import StoreError
+from shardlift.text.logs import configure_logs
 from tests.support.api.api_client import ApiClient, open_api
 
 
@@ -37,6 +38,7 @@ async def test_the_audit_log_has_the_operations_that_a_stopping_server_ends(fast
 
 
 async def test_the_log_says_that_the_record_of_an_operation_is_lost(fast_home: Path, monkeypatch, capfd) -> None:
+    configure_logs()  # as a server does
     async with open_api(fast_home) as api:
 
         async def full(*_: object) -> None:
