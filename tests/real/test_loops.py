@@ -99,11 +99,12 @@ def test_the_work_on_a_first_real_cluster_imports_no_slow_library(tmp_path: Path
     code = """
 import sys
 from pathlib import Path
-import shardlift.background.loops
+from shardlift.background.loops import import_slow_libraries
 from shardlift.hosts.ssh.commands import SshHosts
 from shardlift.model import SshLogin
 from shardlift.server.backends import open_backend
 from shardlift.config.settings import Settings
+import_slow_libraries()
 before = set(sys.modules)
 open_backend(Settings(home=Path(sys.argv[1]))).driver("local")
 SshHosts(SshLogin("me"))

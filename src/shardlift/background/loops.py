@@ -83,11 +83,16 @@ async def running(service: Service, runner: Runner, wanted: Loops) -> AsyncItera
 @asynccontextmanager
 async def working(service: Service, observer: Callable[[Event], None] = lambda _event: None) -> AsyncIterator[None]:
     """Run all loops of a server or a worker while the body runs."""
-    # Nobody renews leases during an import, so the slow ones come first. Python also imports at its first resource.
-    import_module("shardlift.hosts.ssh.ssh_connection")
-    resources.files("shardlift")
+    import_slow_libraries()
     async with running(service, service.runner(observer=observer), Loops.ALL):
         yield
+
+
+def import_slow_libraries() -> None:
+    """Import what the work on a real cluster needs. Nobody renews leases during an import, so it must come first."""
+    for module in ("hosts.ssh.ssh_connection", "hosts.ssh.driver", "hosts.local.driver", "engine.rest"):
+        import_module(f"shardlift.{module}")
+    resources.files("shardlift")  # Python also imports at its first resource
 
 
 async def _take_over_routes(service: Service) -> None:

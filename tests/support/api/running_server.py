@@ -91,6 +91,9 @@ class _Backend(Backend):
     def image(self, ref: str):
         return SimBackend(next(iter(self.worlds.values())), self.images()).image(ref)
 
+    def target(self, _cluster: Cluster, ref: str):
+        return self.image(ref)
+
 
 class _Driver(SimDriver):
     """Sends each call to the world of its node."""

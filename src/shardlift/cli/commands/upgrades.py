@@ -256,10 +256,10 @@ def print_runbook(found: Document, *, as_json: bool) -> None:
             sheet.blank().text(f"## {named(action['node']) if action['node'] else after}", style="bold").blank()
             heading = action["node"]
         where = named(action["where"]) if action["where"] == action["node"] else action["where"]
-        if sheet.console.is_terminal:
+        if sheet.console.is_terminal and not action.get("in_words"):
             sheet.text(f"- {where}:").command(action["command"], indent=4)
         else:
-            sheet.text(f"- {where}: {action['command']}")
+            sheet.text(f"- {where}: {action['command']}", hang=2)
         if action["until"]:
             sheet.text(f"until {action['until']}", indent=2)
     sheet.print()

@@ -23,13 +23,14 @@ class Action:
     `node`: the node whose turn it is; empty before the first and after the last one.
     `where`: `cluster` for a request to its REST API, `you` for what only a person can do, else the host or the load
     balancer.
-    `until`: what must be true before the next action, or empty.
+    `until`: what must be true before the next action, or empty. `in_words`: it is a sentence, and nothing to copy.
     """
 
     node: str
     where: str
     command: str
     until: str = ""
+    in_words: bool = False
 
     @property
     def can_be_pasted(self) -> bool:
@@ -60,7 +61,7 @@ def runbook(rule_input: RuleInput, plan: Plan) -> tuple[Action, ...]:
 def _actions(rule_input: RuleInput, plan: Plan) -> Iterator[Action]:
     members = (rule_input.seen.members.get(node.name) for node in plan.nodes)
     for source in sorted({new_source(member, rule_input.image) for member in members if member is not None} - {""}):
-        yield Action("", "you", f"add {source} to each host that lacks it")
+        yield Action("", "you", f"add {source} to each host that lacks it", in_words=True)
     held: dict[str, str | int] = {REBALANCE: "none"}
     if (at_once := recoveries_at_once(plan)) is not None:
         held[RECOVERIES] = at_once
@@ -106,14 +107,15 @@ def _upgrade(rule_input: RuleInput, plan: Plan, node: NodePlan, *, paused: bool)
         )
         yield Action(name, "cluster", "DELETE _cluster/voting_config_exclusions?wait_for_removal=false")
     if rule_input.cluster.traffic_hook is not None:
-        yield Action(name, "load balancer", f"remove {named(name)}", "its last requests have ended")
+        yield Action(name, "load balancer", f"remove {named(name)}", "its last requests have ended", in_words=True)
     if not paused:
         yield from _upgrade_modes(rule_input, name, on=True)
     if plan.strategy.keeps_data:
         yield _put(rule_input, name, ALLOCATION_ENABLE, "primaries")
         yield Action(name, "cluster", "POST _flush")
-    host = upgrade_commands(member, image) or instruction(member, image)
-    yield Action(name, name, host, f"GET _cat/nodes?h=name,version shows {named(name)} with {image.version}")
+    line = upgrade_commands(member, image)
+    back = f"GET _cat/nodes?h=name,version shows {named(name)} with {image.version}"
+    yield Action(name, name, line or instruction(member, image), back, in_words=not line)
     yield from _rejoin(rule_input, plan, node, excluded)
 
 
@@ -132,7 +134,7 @@ def _rejoin(rule_input: RuleInput, plan: Plan, node: NodePlan, excluded: str) ->
     if excluded:
         yield _restore(rule_input, name, excluded, until=_GREEN)
     if rule_input.cluster.traffic_hook is not None:
-        yield Action(name, "load balancer", f"add {named(name)}")
+        yield Action(name, "load balancer", f"add {named(name)}", in_words=True)
 
 
 def _move_last_copies(rule_input: RuleInput, name: str, node_id: str) -> Iterator[Action]:

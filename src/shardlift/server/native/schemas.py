@@ -193,6 +193,7 @@ class ActionDocument(Document):
     where: str = Field(description="`cluster` for a request to its REST API, `you`, a host, or the load balancer")
     command: str = Field(description="What to send or run")
     until: str = Field(description="What must be true before the next action; may be empty")
+    in_words: bool = Field(description="`command` describes the work, and is nothing to copy")
 
 
 class ActivityDocument(Document):
