@@ -28,7 +28,6 @@ EXEMPT = {
     "hosts/ssh/ssh_config.py": "only the operator's ssh_config",
     "planning/allocation/filters.py": "fnmatch makes the pattern; a test below tries it",
     "releases/removed_settings.py": "names from our own list, where each star stands between dots",
-    "summary/wording.py": "the literal name of a cluster, and one number behind it",
 }
 
 
