@@ -6,6 +6,7 @@ import shlex
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime
+from pathlib import Path
 
 import pytest
 
@@ -19,40 +20,8 @@ from tests.support.clusters.samples import IMAGE, make_cluster
 Command = Callable[..., tuple[int, str, str]]
 THREE = tuple(Member(f"data-{at}", zone=f"z{at}") for at in range(3))
 ONE, TWO = "books-ess-esn-1-1", "books-ess-esn-2-1"
-BY_URL = """\
-◆ books can go to OpenSearch 3.8.0, if you mind one thing on its hosts.
-  Otherwise a node does not start. Nothing has started. 3.8.0 is the newest
-  release that one upgrade reaches.
-
-◆ OpenSearch 3.8.0 does not start if these nodes keep their      jvm_options_fit
-  jvm.options: it lacks -javaagent:agent/opensearch-agent.jar,
-  and has -Djava.security.manager, which Java 24 refuses
-    data-0, data-1, data-2
-    Seen: https://github.com/opensearch-project/OpenSearch/issues/18612
-    Move your own lines, such as -Xms and -Xmx, to a file in jvm.options.d; when
-    you install the new version, take its jvm.options. Over SSH, Shardlift
-    changes the file for you
-
-! If such a node ever loses its data folder, it forms a new       bootstrap_over
-  cluster of its own
-    data-0, data-1, data-2
-    Seen: its configuration file still has cluster.initial_cluster_manager_nodes
-    Remove this line on each host; it is only for the first start of a new
-    cluster
-
-Plan: 3 nodes, one at a time
-  1  data-1  keeps its data
-  2  data-2  keeps its data
-  3  data-0  keeps its data; hands over as master first
-
-Time          3 to 12 minutes. A guess
-Nodes up      At least 2 of 3. Clients must try another node if one is away
-Data to move  Nothing. Each node keeps its data
-Way back      No snapshot. Only a snapshot can undo an upgrade
-
-45 other rules hold. Nothing was changed.
-Breaking changes: https://docs.opensearch.org/latest/breaking-changes/
-"""
+README = (Path(__file__).parents[2] / "README.md").read_text("utf-8")
+BY_URL = README.partition("```text\n")[2].partition("```")[0]  # it shows what the command prints
 
 
 @pytest.fixture
