@@ -48,7 +48,7 @@ def users(standing: Standing) -> Fact:
         return Fact(label, "Perhaps", slower)
     if standing.down and seen.health.unassigned:
         return Fact(
-            label, "No", f"But {count(seen.health.unassigned, 'copy is', 'copies are')} missing: stop no other node"
+            label, "No", f"{count(seen.health.unassigned, 'copy is', 'copies are')} missing: stop no other node"
         )
     return Fact(label, "No", _searches(seen.load, before))
 
