@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from difflib import get_close_matches
 from typing import Any
 
 from sqlalchemy import ColumnElement, Row, select
@@ -12,6 +11,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import NotFoundError, UsageError
 from shardlift.model import TaskKind, TaskStatus
+from shardlift.model.values.names import did_you_mean
 from shardlift.store.database import Database
 from shardlift.store.tables import cluster, task
 from shardlift.text.printed import command, named
@@ -63,10 +63,7 @@ async def suggestion(database: Database, ref: str, project_id: str | None) -> st
     """Return a question that names the project's clusters with a similar name. Empty if there is none."""
     query = select(cluster.c.name).distinct().where(*_within(cluster.c.project_id, project_id))
     async with database.read() as connection:
-        names = {name.casefold(): name for name in await connection.scalars(query)}
-    near = [ref.casefold()] if ref.casefold() in names else get_close_matches(ref.casefold(), names, n=2, cutoff=0.7)
-    others = [named(names[one]) for one in near if names[one] != ref]
-    return f"did you mean {' or '.join(others)}?" if others else ""
+        return did_you_mean(ref, list(await connection.scalars(query))).rstrip()
 
 
 def _within(column: ColumnElement[str], project_id: str | None) -> list[ColumnElement[bool]]:

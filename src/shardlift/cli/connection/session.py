@@ -200,7 +200,7 @@ def stored_credentials(folder: Path) -> Credentials | None:
 def next_step(session: Session, command: str) -> str:
     """Return the next command for a person who has just started a task. `command` follows the task."""
     if session.served():
-        return f"Follow it with `{command}`"
+        return f"follow it with `{command}`"
     return (
         "no server runs on this home, so the work goes on only while a terminal watches it. If none does, start a"
         f" server, or run `{command}`, which does the work itself"

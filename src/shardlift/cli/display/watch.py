@@ -162,7 +162,8 @@ def watch_upgrade_path(session: Session, ref: str, *, as_json: bool, is_new: boo
         return INTERRUPTED
     if as_json or not (can_redraw() and stdout().is_terminal):  # a person has just seen all hops
         print_upgrade_path(client, path, as_json=as_json)
-    if path["status"] == UpgradePathStatus.RUNNING:
+    has_failed = any(hop["status"] == TaskStatus.FAILED for hop in path["hops"])  # the retry is the next command then
+    if path["status"] == UpgradePathStatus.RUNNING and not (has_failed and session.served()):
         say(next_step(session, again))
     return 0 if path["status"] == UpgradePathStatus.SUCCESS else 1
 
