@@ -55,6 +55,7 @@ class Right(Enum):
     MANAGE_PROJECTS = Level.ADMINISTRATOR, "manage projects, keys and agencies"
     CREATE_CLUSTERS = Level.ADMINISTRATOR, "create and delete local clusters"
     PULL_IMAGES = Level.ADMINISTRATOR, "pull images"
+    ROLL_BACK = Level.ADMINISTRATOR, "roll an upgrade back"
     REBUILD_INDICES = Level.ADMINISTRATOR, "rebuild indices"
     FOLLOW_OPERATIONS = Level.ADMINISTRATOR, "follow and abort operations"
     VERIFY_AUDIT = Level.ADMINISTRATOR, "verify the audit log"

@@ -43,10 +43,10 @@ class ClusterLoadBalancer:
     unreadable: str | None = None
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
 
-    async def remove(self, node: Node) -> tuple[str, tuple[str, ...] | None]:
+    async def remove(self, node: Node, *, downtime: bool = False) -> tuple[str, tuple[str, ...] | None]:
         """Remove the node. Return the hook's answer and the node's pools; () if it was in none of them.
 
-        May run twice. Nodes go one at a time, because the load balancer must keep some.
+        May run twice. Nodes go one at a time, because the load balancer must keep some, except for a `downtime`.
         """
         client = self._require_client()
         async with self._turn:
@@ -59,7 +59,7 @@ class ClusterLoadBalancer:
                     return "it sent no clients to the node before", pools
                 before = None if pools is None else ",".join(pools)
                 await self.journal.add_change(self.task_id, TRAFFIC, layer="", key="", before=before, ours=node.name)
-            return await self._retry(lambda: client.remove(node, pools)), pools
+            return await self._retry(lambda: client.remove(node, pools, downtime=downtime)), pools
 
     async def put_back(self, node: Node) -> str | None:
         """Put the node back if Shardlift removed it, and return the hook's answer. Raises HookError."""

@@ -1,7 +1,7 @@
 """The interfaces through which Shardlift works on the host of a node, with its files and processes.
 
-`Hosts` only asks. A `Driver` also stops, changes and starts nodes. `Machines`, `Provisioner` and `Revertible` add one
-ability each.
+`Hosts` only asks. A `Driver` also stops, changes and starts nodes. `Machines`, `Provisioner`, `Revertible` and
+`Keeper` add one ability each.
 """
 
 # ruff: noqa: ARG002  # the methods name their arguments for those that implement them
@@ -176,7 +176,7 @@ class Driver(Hosts):
     """Hosts on which Shardlift itself works: over SSH, on this machine, or in the simulator.
 
     Each method is idempotent: it first checks whether its work is done. `key` is a task id, and connects repeated calls
-    of one task. A driver that can do more also inherits `Machines`, `Provisioner` or `Revertible`.
+    of one task. A driver that can do more also inherits `Machines`, `Provisioner`, `Revertible` or `Keeper`.
     """
 
     @abstractmethod
@@ -329,6 +329,60 @@ class Revertible(Driver):
 
         Return the engine's name and version, such as `opensearch:2.19.4`. Raises CannotRevertError.
         """
+
+
+class Keeper(Driver):
+    """A driver whose hosts can keep all that the old version needs, so that all nodes can return to it together.
+
+    `key` is the id of the upgrade. What it keeps outlives `discard` and `tidy`, and only `free_kept` deletes it. No
+    method relies on `Node.image_id` once the release is kept: the database may have the old or the new one.
+    """
+
+    @abstractmethod
+    async def keep_problems(self, nodes: Collection[Node]) -> Mapping[str, str]:
+        """Return why a node's host cannot keep it, by the node's name: no hard links, or no source of the old package.
+
+        Each text has the cause and the remedy. Leaves nothing behind.
+        """
+
+    @abstractmethod
+    async def keep_release(self, node: Node, *, key: str) -> None:
+        """Keep the present package or engine, the plugins, the configuration and the keystore. The node may run.
+
+        Shardlift calls it only before the `switch` of this key. Each call replaces what an earlier one has kept.
+        """
+
+    @abstractmethod
+    async def keep_data(self, node: Node, *, key: str) -> int:
+        """Keep each data folder of the stopped node, inside that folder. Return the bytes of the kept files.
+
+        Lucene's files become hard links, and all others copies. A tree is whole or absent, also after a power cut. Each
+        call replaces the trees of an earlier one. Raises DriverError while the node runs, and if the disk is full.
+        """
+
+    @abstractmethod
+    async def verify_kept(self, node: Node, *, key: str) -> None:
+        """Raise DriverError unless release and data are whole and unchanged, and belong to this very node."""
+
+    @abstractmethod
+    async def data_untouched(self, node: Node, *, key: str) -> bool:
+        """Return whether it is certain that no engine has opened or created a shard copy since `keep_data`.
+
+        The node may run. Folders that the new version has only moved count as untouched.
+        """
+
+    @abstractmethod
+    async def return_to_kept(self, node: Node, *, key: str, attempt: str) -> None:
+        """Give the stopped node its kept release and a second tree of its kept data. The kept files stay unchanged.
+
+        It works on a half-upgraded node too. Once an `attempt` is complete, a call with the same one does nothing.
+        From its first change on, nothing but `start` starts the engine, also after a reboot. The newer data stays on
+        the host until `free_kept`.
+        """
+
+    @abstractmethod
+    async def free_kept(self, node: Node, *, key: str) -> None:
+        """Delete all that the calls above have left for this key. The node may run."""
 
 
 _Able = TypeVar("_Able", bound=Hosts)

@@ -58,11 +58,11 @@ class Haproxy:
         async with self._bounded():
             return tuple(server.backend for server in self._of(node, await self._servers()) if not server.forced)
 
-    async def remove(self, node: Node, pools: tuple[str, ...] | None) -> str:
+    async def remove(self, node: Node, pools: tuple[str, ...] | None, *, downtime: bool = False) -> str:
         async with self._bounded():
             known = await self._servers()
             servers = [server for server in self._of(node, known) if pools is None or server.backend in pools]
-            for server in servers:
+            for server in () if downtime else servers:
                 if not any(one.serving for one in known if one.backend == server.backend and one != server):
                     raise HookError(
                         f"{node.name} is the last working server of HAProxy's backend {server.backend}",

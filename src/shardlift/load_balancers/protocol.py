@@ -14,8 +14,11 @@ class LoadBalancer(Protocol):
     async def pools(self, node: Node) -> tuple[str, ...] | None:
         """Return the pools that send clients to the node now. None if the load balancer cannot say."""
 
-    async def remove(self, node: Node, pools: tuple[str, ...] | None) -> str:
-        """Take the node out of these pools (None: of all). Returns what it did, once the node gets no new requests."""
+    async def remove(self, node: Node, pools: tuple[str, ...] | None, *, downtime: bool = False) -> str:
+        """Take the node out of these pools (None: of all). Returns what it did, once the node gets no new requests.
+
+        `downtime`: the last node of a pool may go, too.
+        """
 
     async def put_back(self, node: Node, pools: tuple[str, ...] | None) -> str:
         """Put the node back into these pools. Returns what it did, once the node gets requests again."""
@@ -35,8 +38,8 @@ class WithoutStatus(ABC):
         del node
         return None
 
-    async def remove(self, node: Node, pools: tuple[str, ...] | None) -> str:
-        del pools
+    async def remove(self, node: Node, pools: tuple[str, ...] | None, *, downtime: bool = False) -> str:
+        del pools, downtime
         return await self.order(node, TrafficAction.REMOVE)
 
     async def put_back(self, node: Node, pools: tuple[str, ...] | None) -> str:

@@ -17,6 +17,7 @@ from shardlift.model.hooks import (
 )
 from shardlift.model.host_report import HostReport, Installed, Rehearsal
 from shardlift.model.image import EngineKind, Image, Version, java_words
+from shardlift.model.kept import Kept
 from shardlift.model.observation import (
     BackupSeen,
     ClusterSettings,

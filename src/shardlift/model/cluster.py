@@ -8,6 +8,7 @@ from datetime import datetime
 from enum import StrEnum
 
 from shardlift.model.image import EngineKind, Version
+from shardlift.model.kept import Kept
 from shardlift.model.snapshot import SnapshotSettings
 from shardlift.model.values import Choice
 
@@ -86,7 +87,8 @@ class Cluster:
     """One cluster with its nodes, in node order. `busy_with` is the kind of its unfinished task, None when idle.
 
     `traffic_hook`: what may be shown of it (`TrafficHook.document`), None when it has none. `access`: how to reach an
-    adopted cluster (`model.Access`), encrypted. `site`: only processes of this site reach its hosts.
+    adopted cluster (`model.Access`), encrypted. `site`: only processes of this site reach its hosts. `kept`: None unless
+    its hosts keep what a rollback needs.
     """
 
     id: str
@@ -108,6 +110,7 @@ class Cluster:
     snapshots: SnapshotSettings = field(default_factory=SnapshotSettings)
     access: str | None = field(default=None, repr=False)
     site: str = ""
+    kept: Kept | None = None
 
     def node(self, name: str) -> Node:
         """The node of that name. Raises KeyError when there is none."""

@@ -207,6 +207,11 @@ class Plan:
 
     Only the ETA uses the last two fields, which are None in a plan of an older release. `balancing`: the estimate of
     the final balancing. `balancing_max_s`: its time limit, from the settings when the task was created.
+
+    `downtime`: the only batch has all nodes. `downtime_s`: for how long clients are expected to get no answer. `keeps`:
+    the image that all nodes run before such an upgrade, if their hosts keep what it needs. `undoes`: the id of the
+    upgrade that a rollback or a rejection turns round. `automatic`: nobody has confirmed this rollback, so it must lose
+    no write.
     """
 
     cluster_id: str
@@ -219,6 +224,11 @@ class Plan:
     zone_attribute: str = OWN_ZONE_ATTRIBUTE
     balancing: FinalBalancing | None = None
     balancing_max_s: float | None = None
+    downtime: bool = False
+    downtime_s: float | None = None
+    keeps: str | None = None
+    undoes: str | None = None
+    automatic: bool = False
 
     @property
     def nodes(self) -> tuple[NodePlan, ...]:

@@ -104,6 +104,7 @@ class Policy:
     `canary`: the first node rejoins without shards and waits for approval. Without `windows`, a node may always begin.
     `by_hand`: a person works on the hosts, and Shardlift does the rest. `host_command`: this program does instead.
     While a node is away for its restart, its host runs `script` (a file of the server), and then reboots if `reboot`.
+    `downtime`: all nodes stop together, and there is no canary.
     """
 
     canary: bool = False
@@ -113,6 +114,7 @@ class Policy:
     host_command: tuple[str, ...] = ()
     script: str = ""
     reboot: bool = False
+    downtime: bool = False
 
     @property
     def operated(self) -> bool:

@@ -20,12 +20,14 @@ from shardlift.text.readable import some
 
 
 class TaskKind(StrEnum):
-    """The CSS `actions` words."""
+    """The CSS `actions` words. CSS has none for the last two, which undo an upgrade (`Plan.undoes`)."""
 
     UPGRADING = "UPGRADING"
     AZ_MIGRATION = "AZ_MIGRATION"
     REPLACING = "REPLACING"
     REBOOTING = "REBOOTING"
+    ROLLING_BACK = "ROLLING_BACK"
+    REJECTING = "REJECTING"
 
     @property
     def done_word(self) -> str:
@@ -38,7 +40,11 @@ _DONE_WORDS = {
     TaskKind.AZ_MIGRATION: "are in their new zone",
     TaskKind.REPLACING: "are replaced",
     TaskKind.REBOOTING: "are restarted",
+    TaskKind.ROLLING_BACK: "run {image} again",
+    TaskKind.REJECTING: "run {image} again",
 }
+NEW_IMAGE = (TaskKind.UPGRADING, TaskKind.ROLLING_BACK, TaskKind.REJECTING)
+"""The kinds that give nodes another image. After one of them, nobody can retry an earlier task."""
 
 
 class TaskStatus(StrEnum):
@@ -130,7 +136,8 @@ class Task:
     A person or the policy can set a RUNNING task to `paused`. It finishes its current node first; then it is `at_rest`
     and can stay so for any time. While it waits for a maintenance window, `hold_until` is the next opening.
     `between_nodes` says why it does not start the next node, or that nobody reaches the cluster.
-    `approved`: its canary may take shards. `to_prepare`: None once its hosts are prepared; until then it is `at_rest`.
+    `approved`: its canary may take shards. `rejected`: an operator wants the canary to return to its old version.
+    `to_prepare`: None once its hosts are prepared; until then it is `at_rest`.
     `queue_position` (1 is next) is computed when the task is read, and None if the task does not wait for its turn.
     """
 
@@ -153,6 +160,7 @@ class Task:
     policy: Policy = field(default_factory=Policy)
     paused: bool = False
     approved: bool = False
+    rejected: bool = False
     at_rest: bool = False
     hold_until: datetime | None = None
     between_nodes: Wait | None = None

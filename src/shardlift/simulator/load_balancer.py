@@ -20,11 +20,11 @@ class SimulatedLoadBalancer:
     async def pools(self, node: Node) -> tuple[str, ...] | None:
         return () if node.name in self._world.without_clients else (_POOL,)
 
-    async def remove(self, node: Node, pools: tuple[str, ...] | None) -> str:
+    async def remove(self, node: Node, pools: tuple[str, ...] | None, *, downtime: bool = False) -> str:
         del pools
         if node.name not in self._world.without_clients:
             await self._interceptor.before("balancer.remove", node.name, effect=True)
-            if not set(self._world.nodes) - self._world.without_clients - {node.name}:
+            if not downtime and not set(self._world.nodes) - self._world.without_clients - {node.name}:
                 raise HookError(f"{node.name} is the last node in the load balancer")
             self._world.without_clients.add(node.name)
             await self._interceptor.after("balancer.remove", node.name, effect=True)

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 from pydantic import TypeAdapter
 from sqlalchemy import Column, Row, Select, Table, Text, cast, select
 
-from shardlift.model import Cluster, Node, Plan, Policy, StepRow, Task, Version, Wait, WaitKind, Window, paused
+from shardlift.model import Cluster, Kept, Node, Plan, Policy, StepRow, Task, Version, Wait, WaitKind, Window, paused
 from shardlift.model.requests import UpgradeRequest
 
 T = TypeVar("T")
@@ -64,7 +64,8 @@ def node_from(row: Row[Any]) -> Node:
 
 def cluster_from(row: Row[Any], nodes: Iterable[Node], busy_with: str | None) -> Cluster:
     version, snapshots = Version.parse(row.version), row.snapshot_settings or {}
-    return from_row(Cluster, row, version=version, nodes=tuple(nodes), busy_with=busy_with, snapshots=snapshots)
+    other = {"busy_with": busy_with, "snapshots": snapshots, "kept": row.kept and from_json(Kept, row.kept)}
+    return from_row(Cluster, row, version=version, nodes=tuple(nodes), **other)
 
 
 def task_from(row: Row[Any], steps: tuple[StepRow, ...], plan: Plan | None = None) -> Task:
@@ -106,12 +107,15 @@ def spare_from(text: str) -> Node:
 
 
 def plan_to_json(plan: Plan) -> dict[str, object]:
+    """A worker of an earlier release would treat a downtime as a rolling upgrade. So it cannot read such a plan."""
     document: dict[str, object] = _adapter(Plan).dump_python(plan, mode="json")
+    if plan.downtime:
+        document["together"] = document.pop("batches")
     return document
 
 
 def plan_from(data: Mapping[str, Any]) -> Plan:
-    batches = [[_renamed(node) for node in batch] for batch in data["batches"]]
+    batches = [[_renamed(node) for node in batch] for batch in data.get("together") or data["batches"]]
     plan: Plan = _adapter(Plan).validate_python({**_renamed(data), "batches": batches})
     return plan
 

@@ -89,13 +89,8 @@ class JobStore:
 
     async def abort(self, job_id: str, at: datetime) -> None:
         """Let the job begin nothing more. It ends at once, unless the runner must first allow writes to an index."""
-        mine = (job.c.id == job_id, ACTIVE_JOB)
         async with self._database.write() as connection:
-            rebuilds = await connection.scalar(select(job.c.rebuilds).where(*mine).with_for_update())
-            status = JobStatus.RUNNING if rebuilds else JobStatus.ABORTED
-            await connection.execute(
-                update(job).where(*mine).values(status=status, aborting=True, ended_at=at, **_NO_WAIT)
-            )
+            await abort_job(connection, job_id, at)
 
     async def take_over_routes(self) -> None:
         """Turn the upgrade paths that an older server has stored meanwhile into jobs."""
@@ -150,6 +145,14 @@ class JobJournal(Journal):
         async with self._fenced() as connection:
             done = await connection.execute(update(job).where(job.c.id == job_id, ACTIVE_JOB).values(values))
         return done.rowcount == 1
+
+
+async def abort_job(connection: AsyncConnection, job_id: str, at: datetime) -> None:
+    """See `JobStore.abort`."""
+    mine = (job.c.id == job_id, ACTIVE_JOB)
+    rebuilds = await connection.scalar(select(job.c.rebuilds).where(*mine).with_for_update())
+    status = JobStatus.RUNNING if rebuilds else JobStatus.ABORTED
+    await connection.execute(update(job).where(*mine).values(status=status, aborting=True, ended_at=at, **_NO_WAIT))
 
 
 def occupied(kind: JobKind, cluster_id: str, name: str) -> BusyError:

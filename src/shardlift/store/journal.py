@@ -105,6 +105,8 @@ class SettingChange:
       someone else has set the key.
     - `voting`: `ours` is the node that we excluded from voting.
     - `hosts`: the task has left files on the hosts.
+    - `kept`: the hosts keep what a rollback of the task needs.
+    - `repository`: we register the snapshot repository `key` again. `before` has its definition.
     - `traffic`: `ours` is the node that we took out of the load balancer. `before` has its pools, separated by commas,
       or None if they are unknown.
     """

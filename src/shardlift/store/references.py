@@ -10,7 +10,8 @@ from sqlalchemy import ColumnElement, Row, select
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import NotFoundError, UsageError
-from shardlift.model import TaskKind, TaskStatus
+from shardlift.model import TaskStatus
+from shardlift.model.task import NEW_IMAGE
 from shardlift.model.values.names import did_you_mean
 from shardlift.store.database import Database
 from shardlift.store.tables import cluster, task
@@ -81,7 +82,7 @@ def _unfinished(rows: Sequence[Row[Any, Any, Any, Any]]) -> str | None:
     """An aborted task counts too: a repeated abort must not reach the task before it."""
     later: set[str] = set()
     for row in rows:
-        if row.status != TaskStatus.SUCCESS and not later & {row.kind, str(TaskKind.UPGRADING)}:
+        if row.status != TaskStatus.SUCCESS and not later & {row.kind, *NEW_IMAGE}:
             return str(row.id) if row is rows[0] or not row.aborting else None
         later.add(row.kind)
     return None

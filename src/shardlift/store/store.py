@@ -24,6 +24,7 @@ from shardlift.model import (
     TaskStatus,
 )
 from shardlift.model.job import JobKind
+from shardlift.model.task import NEW_IMAGE
 from shardlift.store.codec import (
     cluster_from,
     node_from,
@@ -51,7 +52,7 @@ _NEWER = (
     .where(
         task.c.id == bindparam("of_task"),
         _LATER.c.sequence > task.c.sequence,
-        _LATER.c.kind.in_([task.c.kind, str(TaskKind.UPGRADING)]),
+        _LATER.c.kind.in_([task.c.kind, *map(str, NEW_IMAGE)]),
     )
     .limit(1)
 )
@@ -145,7 +146,7 @@ class Store:
             running = select(task.c.id).where(task.c.cluster_id == new.id, task.c.status == str(TaskStatus.RUNNING))
             if await connection.scalar(running) is not None:
                 raise busy(new.id)
-            kept = {"traffic_hook", "snapshot_settings"}
+            kept = {"traffic_hook", "snapshot_settings", "kept"}
             values = to_row(cluster, new, version=str(new.version))
             values = {name: value for name, value in values.items() if name not in kept}
             await connection.execute(update(cluster).where(cluster.c.id == new.id).values(values))

@@ -198,6 +198,8 @@ cluster = Table(
     Column("snapshots_until", UtcTime),
     # Only processes of this site reach its hosts.
     Column("site", String(64), nullable=False, server_default=""),
+    # A `model.Kept` as JSON, while a rollback is possible.
+    Column("kept", Text),
     Column("lease_owner", String(128)),
     Column("lease_until", Float, nullable=False, server_default="0"),
     Column("epoch", Integer, nullable=False, server_default="0"),
@@ -271,6 +273,7 @@ task = Table(
     Column("policy", JSON, nullable=False, server_default="{}"),
     Column("paused", Boolean, nullable=False, server_default=false()),
     Column("approved", Boolean, nullable=False, server_default=false()),
+    Column("rejected", Boolean, nullable=False, server_default=false()),
     Column("at_rest", Boolean, nullable=False, server_default=false()),
     Column("hold_until", UtcTime),
     Column("waiting_for", Text),

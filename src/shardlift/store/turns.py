@@ -15,6 +15,8 @@ SPARE = "spare"
 HOSTS = "hosts"
 KEPT_FOR_RETRY = (SPARE, HOSTS)
 """Kinds of changes that stay while a failed task can be retried: its spare nodes, and its files on hosts."""
+KEPT = "kept"
+"""The files that hosts keep for a rollback. They stay while `Cluster.kept` is set."""
 
 LEASE_COLUMNS = (cluster.c.id, cluster.c.lease_owner, cluster.c.lease_until, cluster.c.epoch)
 
@@ -96,6 +98,7 @@ def _with_work() -> Select[Any]:
         .where(setting_change.c.cluster_id == cluster.c.id, setting_change.c.restored.is_(False))
         # Once someone aborts a failed task, we must revert these, too.
         .where(or_(setting_change.c.kind.not_in(KEPT_FOR_RETRY), task.c.status != "FAILED", task.c.aborting))
+        .where(or_(setting_change.c.kind != KEPT, cluster.c.kept.is_(None)))
         .exists()
     )
     its_turn, due = TURNS.c.place <= bindparam("project_max", type_=Integer), cluster.c.id.in_(DUE_JOBS)

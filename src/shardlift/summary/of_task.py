@@ -46,11 +46,15 @@ _VERBS = {
     TaskKind.AZ_MIGRATION: "moves",
     TaskKind.REPLACING: "replaces",
     TaskKind.REBOOTING: "restarts",
+    TaskKind.ROLLING_BACK: "rolls back",
+    TaskKind.REJECTING: "takes back",
 }
 _RESULTS = {
     TaskKind.AZ_MIGRATION: "has moved {}",
     TaskKind.REPLACING: "has replaced {}",
     TaskKind.REBOOTING: "has restarted {}",
+    TaskKind.ROLLING_BACK: "has rolled back {}",
+    TaskKind.REJECTING: "has taken back {}",
 }
 _HOSTS_MAX = 3
 _COMMAND = re.compile(r"`([^`]+)`")

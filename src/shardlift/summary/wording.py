@@ -18,6 +18,8 @@ NOUNS = {
     TaskKind.AZ_MIGRATION: "change of zones",
     TaskKind.REPLACING: "replacement",
     TaskKind.REBOOTING: "restart",
+    TaskKind.ROLLING_BACK: "rollback",
+    TaskKind.REJECTING: "rejection",
 }
 _MINUTE_S, _HOUR_S, _DAY_S = 60, 3600, 86_400
 _NAMES_MAX, _CAUSE_MAX, _WHOLE_MS = 3, 120, 10

@@ -1,0 +1,14 @@
+"""The files that a cluster's hosts keep for a rollback, and rejected canaries"""
+
+from __future__ import annotations
+
+import sqlalchemy as sa
+from alembic import op
+
+revision = "0021"
+down_revision = "0020"
+
+
+def upgrade() -> None:
+    op.add_column("cluster", sa.Column("kept", sa.Text(), nullable=True))
+    op.add_column("task", sa.Column("rejected", sa.Boolean(), server_default=sa.false(), nullable=False))

@@ -1,0 +1,89 @@
+"""The way back in the database: the files that hosts keep, and the task that turns another one round."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from sqlalchemy import insert, select, update
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from shardlift.model import Kept, Task, TaskStatus
+from shardlift.model.job import JobKind
+from shardlift.store.codec import to_json
+from shardlift.store.jobs import abort_job
+from shardlift.store.journal import Journal, SettingChange, changes_of
+from shardlift.store.store import busy, insert_task
+from shardlift.store.tables import cluster, job, setting_change, task
+from shardlift.store.turns import ACTIVE_JOB, KEPT
+
+
+class WayBackJournal(Journal):
+    """The writes of the executor for the way back. Like all others, they need the cluster lease."""
+
+    @classmethod
+    def of(cls, journal: Journal) -> WayBackJournal:
+        return cls(journal._database, journal.lease)  # noqa: SLF001  (its own base class)
+
+    async def keeping(self, kept: Kept) -> None:
+        """Record that the hosts keep files. Call this before the first one is there.
+
+        The row in the undo log outlives `Cluster.kept`, until each host has freed them.
+        """
+        mine = (setting_change.c.task_id == kept.task_id, setting_change.c.kind == KEPT, ~setting_change.c.restored)
+        row = {"cluster_id": self.lease.cluster_id, "task_id": kept.task_id, "kind": KEPT, "restored": False}
+        async with self._fenced() as connection:
+            if await connection.scalar(select(setting_change.c.id).where(*mine)) is None:
+                await connection.execute(insert(setting_change).values(**row, layer="", key="", ours="", note=""))
+            await self._set_kept(connection, to_json(kept))
+
+    async def kept(self) -> bool:
+        """Return whether a rollback is still possible."""
+        async with self._database.read() as connection:
+            query = select(cluster.c.kept).where(cluster.c.id == self.lease.cluster_id)
+            return await connection.scalar(query) is not None
+
+    async def give_up_kept(self, *, idle: bool = False) -> None:
+        """End the way back. The runner then frees the files. `idle`: raise BusyError while a task runs."""
+        running = select(task.c.id).where(task.c.cluster_id == self.lease.cluster_id, task.c.status == "RUNNING")
+        async with self._fenced() as connection:
+            await self._set_kept(connection, None)
+            if idle and await connection.scalar(running) is not None:
+                raise busy(self.lease.cluster_id)
+
+    async def _set_kept(self, connection: AsyncConnection, text: str | None) -> None:
+        await connection.execute(update(cluster).where(cluster.c.id == self.lease.cluster_id).values(kept=text))
+
+    async def changes_of(self, task_id: str) -> tuple[SettingChange, ...]:
+        """Return all that a task has changed, the oldest first, whether it is reverted or not."""
+        return tuple(change for change, _ in await changes_of(self._database, task_id))
+
+    async def turn_round(self, back: Task, message: str) -> None:
+        """End the running task as FAILED for good, and store the one that undoes it.
+
+        One transaction does both, so no other task comes between them, and nobody reverts a setting meanwhile.
+        """
+        ended = {"status": str(TaskStatus.FAILED), "fail_message": message, "ended_at": back.created_at}
+        async with self._fenced() as connection:
+            await connection.execute(
+                update(task)
+                .where(task.c.id == back.plan.undoes)
+                .values(**ended, hold_until=None, waiting_for=None, revision=task.c.revision + 1)
+            )
+            await insert_way_back(connection, back)
+
+
+async def insert_way_back(connection: AsyncConnection, back: Task) -> None:
+    """Write a task that undoes another. Nobody can retry that one any more, and its upgrade path ends.
+
+    Raises IntegrityError while another task runs.
+    """
+    failed = (task.c.id == back.plan.undoes, task.c.status == str(TaskStatus.FAILED))
+    await connection.execute(update(task).where(*failed).values(aborting=True, revision=task.c.revision + 1))
+    await _end_path(connection, back.cluster_id, back.created_at)
+    await insert_task(connection, back)
+
+
+async def _end_path(connection: AsyncConnection, cluster_id: str, at: datetime) -> None:
+    path = (job.c.cluster_id == cluster_id, job.c.kind == JobKind.UPGRADE, ACTIVE_JOB)
+    for row in (await connection.execute(select(job.c.id).where(*path))).all():
+        await abort_job(connection, row.id, at)
