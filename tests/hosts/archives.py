@@ -10,6 +10,7 @@ import json
 import subprocess
 import sys
 import tempfile
+from collections.abc import Mapping
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -128,7 +129,7 @@ def open_archive_books(rack: Rack) -> Books:
     month = f"{datetime.now(UTC):%Y-%m}"  # the certificates last for 90 days
 
     def fill(folder: Path) -> None:
-        make(Books(rack, folder, "elasticsearch", VERSION), partial(_install, _INSTALL))
+        make(Books(rack, folder, "elasticsearch", VERSION), partial(install_by, _INSTALL))
 
     packages.archives()
     made = Books(rack, base.shared(f"archive-{month}", sources, fill), "elasticsearch", VERSION)
@@ -158,19 +159,21 @@ def _made(rack: Rack, folder: Path, script: str) -> Books:
         rack.join(name)
         rack.renew(name)
         rack.boot(name)
-    create(made, partial(_install, script))
+    create(made, partial(install_by, script))
     return made
 
 
-def _install(script: str, rack: Rack, name: str, certs: Path, java: str) -> None:
-    """Run the script on a host. It gets the node's configuration as an archive, and starts the node."""
+def install_by(
+    script: str, rack: Rack, name: str, certs: Path, java: str, *, more: Mapping[str, object] | None = None
+) -> None:
+    """Run the script on a host. It gets the node's configuration as an archive, with `more` settings, and starts it."""
     with tempfile.TemporaryDirectory() as temporary:
         config = Path(temporary)
         for folder in ("certs", "jvm.options.d"):
             (config / folder).mkdir()
         for file, source in (("ca.pem", "ca.pem"), ("node.pem", f"{name}.pem"), ("node.key", f"{name}.key")):
             (config / "certs" / file).write_bytes((certs / source).read_bytes())
-        settings = {"node.name": name, "network.host": address(name), **_SETTINGS}
+        settings = {"node.name": name, "network.host": address(name), **_SETTINGS, **(more or {})}
         lines = [f"{key}: {json.dumps(value)}\n" for key, value in settings.items()]
         (config / "elasticsearch.yml").write_text("".join(lines))
         (config / "jvm.options.d/heap.options").write_text(java)

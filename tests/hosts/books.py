@@ -14,7 +14,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
@@ -86,7 +86,7 @@ Install = Callable[[Rack, str, Path, str], None]
 class Books:
     """The cluster: its hosts, and the folder with its certificates and the disks that it starts from.
 
-    `engine` is also the name of its systemd unit.
+    `engine` is also the name of its systemd unit. `hosts`: those with a node, which has the name of its host.
     """
 
     rack: Rack
@@ -94,6 +94,7 @@ class Books:
     engine: str = "opensearch"
     version: str = VERSION
     url: str = f"https://{address(HOSTS[0])}:9200"
+    hosts: tuple[str, ...] = HOSTS
 
     @property
     def ca(self) -> Path:
@@ -110,11 +111,11 @@ class Books:
 
     def is_new(self) -> bool:
         """Return whether the cluster is green, runs its first version, and has neither settings nor data."""
-        health = f"/_cluster/health?wait_for_status=green&wait_for_nodes={len(HOSTS)}&timeout=1s"
+        health = f"/_cluster/health?wait_for_status=green&wait_for_nodes={len(self.hosts)}&timeout=1s"
         try:
             return (
-                all(self.call("GET", health, host=name).is_success for name in HOSTS)
-                and self.call("GET", "/_cat/nodes?h=version").text.split() == [self.version] * len(HOSTS)
+                all(self.call("GET", health, host=name).is_success for name in self.hosts)
+                and self.call("GET", "/_cat/nodes?h=version").text.split() == [self.version] * len(self.hosts)
                 and not any(self.call("GET", "/_cluster/settings").json().values())
                 and self.call("HEAD", "/books").status_code == httpx.codes.NOT_FOUND
             )
@@ -128,12 +129,19 @@ class Books:
 
     def reset(self) -> None:
         """Give the hosts the disks of the new cluster, and boot them. All data and changes since then are gone."""
-        clear_spare(self.rack)
-        for name in HOSTS:
-            self.rack.join(name)
-            self.rack.renew(name, self.saved / name)
-            self.rack.boot(name, wait=False)
+        self.boot(saved=True)
         self.wait()
+
+    def boot(self, *, saved: bool) -> None:
+        """Boot the hosts with new disks. `saved`: those with a node get the disks of the new cluster."""
+        clear_spare(self.rack)
+        names = [name for name in HOSTS if (self.rack.home / name).exists()]
+        for name in names:
+            self.rack.join(name)
+            self.rack.renew(name, self.saved / name if saved and name in self.hosts else None)
+            self.rack.boot(name, wait=False)
+        for name in names:
+            self.rack.wait(name)
 
     def wait(self) -> None:
         """Wait until the cluster is as new, and all units are active."""
@@ -143,7 +151,7 @@ class Books:
                 log = self.rack.run(HOSTS[0], f"sudo tail -n 30 /var/log/{self.engine}/books.log")
                 raise RuntimeError(f"the cluster was not green within {_GREEN_S} s; the log of {HOSTS[0]} ends: {log}")
             time.sleep(0.5)
-        for name in HOSTS:
+        for name in self.hosts:
             self.rack.run(name, f"timeout 60 sh -c 'until systemctl -q is-active {self.engine}; do sleep 0.2; done'")
 
 
@@ -174,7 +182,7 @@ def create(books: Books, install: Install, java: str = JAVA) -> None:
     authority.issue("admin")
     for name in (*HOSTS, SPARE):
         authority.issue(name, address=address(name))
-    for name in HOSTS:
+    for name in books.hosts:
         install(rack, name, certs, java)
     books.wait()
 
@@ -182,16 +190,11 @@ def create(books: Books, install: Install, java: str = JAVA) -> None:
 def make(books: Books, install: Install) -> None:
     """Create the cluster on the hosts, stop it, and save the hosts' disks."""
     rack, folder = books.rack, books.saved
-    clear_spare(rack)
-    for name in HOSTS:
-        rack.renew(name)
-        rack.boot(name, wait=False)
-    for name in HOSTS:
-        rack.wait(name)
+    books.boot(saved=False)
     create(books, install, JAVA + _ARCHIVE.format(engine=books.engine))
-    for name in HOSTS:
+    for name in books.hosts:
         rack.run(name, f"sudo systemctl stop --no-block {books.engine}")
-    for name in HOSTS:
+    for name in books.hosts:
         # Hosts see their saved disk below a new one. There, an old lock file changes when the engine opens it.
         stop = f"sudo systemctl stop {books.engine} && sudo find /var/lib/{books.engine} -name '*.lock' -delete"
         rack.run(name, stop)
@@ -201,15 +204,15 @@ def make(books: Books, install: Install) -> None:
         subprocess.run(["mv", rack.home / name / "disk", folder / name], check=True)
 
 
-def install(rack: Rack, name: str, certs: Path, java: str) -> None:
-    """Install the package on a host, with its configuration, and start the node."""
+def install(rack: Rack, name: str, certs: Path, java: str, *, more: Mapping[str, object] | None = None) -> None:
+    """Install the package on a host, with its configuration and `more` settings, and start the node."""
     with tempfile.TemporaryDirectory() as temporary:
         config = Path(temporary)
         for folder in ("certs", "jvm.options.d", "opensearch-security"):
             (config / folder).mkdir()
         for file, source in (("ca.pem", "ca.pem"), ("node.pem", f"{name}.pem"), ("node.key", f"{name}.key")):
             (config / "certs" / file).write_bytes((certs / source).read_bytes())
-        settings = {"node.name": name, "network.host": address(name), **_SETTINGS}
+        settings = {"node.name": name, "network.host": address(name), **_SETTINGS, **(more or {})}
         lines = [f"{key}: {json.dumps(value)}\n" for key, value in settings.items()]
         (config / "opensearch.yml").write_text("".join(lines))
         (config / "jvm.options.d/heap.options").write_text(java)

@@ -5,7 +5,7 @@ If the folder HOSTS_DIR has a running rack, the tests use it and leave it runnin
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -14,6 +14,8 @@ import pytest
 from tests.hosts.books import HOSTS, Books, clear_spare, create, install, open_books
 from tests.hosts.packages import fakes, prepare_all
 from tests.hosts.rack import Rack, own_rack, temporary_rack
+from tests.hosts.small import open_small_books
+from tests.hosts.upgrades import adopt, log_in
 from tests.support import needs
 
 
@@ -43,6 +45,19 @@ def rack() -> Iterator[Rack]:
 def books(rack: Rack) -> Books:
     """The secured cluster `books`, as new. That takes no time, unless an earlier test has upgraded or damaged it."""
     return open_books(rack)
+
+
+@pytest.fixture
+def small_books(rack: Rack, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str, int], Books]:
+    """Takes an engine and a number of nodes, and returns that cluster as new. `fast_home` has adopted it over SSH."""
+
+    def adopted(engine: str, count: int) -> Books:
+        made = open_small_books(rack, engine, count)
+        log_in(made, monkeypatch)
+        adopt(made, fast_home)
+        return made
+
+    return adopted
 
 
 @pytest.fixture

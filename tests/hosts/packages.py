@@ -23,6 +23,7 @@ from tests.hosts.package_files import Package
 
 _OPENSEARCH = ("opensearch:2.19.4", "opensearch:3.4.0")
 _ELASTICSEARCH = ("elasticsearch:8.19.0", "elasticsearch:9.2.4")
+ELASTICSEARCH_7 = "7.17.29"
 OPENSEARCH_PLUGIN, ELASTICSEARCH_PLUGIN = "opensearch-job-scheduler", "email-analysis"
 
 _FAKE = Path(__file__).with_name("fake_engine.py")
@@ -95,6 +96,12 @@ def elastic_debs() -> Path:
     return complete(share() / "repo-elastic", partial(_make_debs, references=_ELASTICSEARCH, fill=_fill))
 
 
+def elastic_7_debs() -> Path:
+    """Return `repo-elastic-7`, the repository for apt with Elasticsearch 7.17."""
+    references = [f"elasticsearch:{ELASTICSEARCH_7}"]
+    return complete(share() / "repo-elastic-7", partial(_make_debs, references=references, fill=_fill))
+
+
 def fakes() -> Path:
     """Return a repository for apt with the packages of `repo`, but a small program in the place of the engine."""
     folder = share() / f"fake-{digest_of(_FAKE)}"
@@ -122,7 +129,7 @@ def elastic_rpms() -> Path:
 
 def prepare_all() -> None:
     """Make what is missing of all that tests take from here."""
-    for make in (fakes, rpms, plugins, archives, elastic_debs, elastic_rpms):
+    for make in (fakes, rpms, plugins, archives, elastic_debs, elastic_7_debs, elastic_rpms):
         make()
 
 

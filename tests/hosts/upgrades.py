@@ -108,7 +108,7 @@ def add_plugin(books: Books, plugin: str) -> None:
     with tempfile.TemporaryDirectory() as temporary:
         shutil.unpack_archive(plugins / f"{plugin}-{books.version}.0.zip", Path(temporary) / plugin)
         archive = subprocess.run(["tar", "c", "-C", temporary, plugin], stdout=subprocess.PIPE, check=True).stdout
-    for name in HOSTS:
+    for name in books.hosts:
         books.rack.run(name, f"sudo tar x --no-same-owner -C {folder}", archive)
 
 
@@ -131,7 +131,7 @@ def use_rpm(books: Books) -> None:
 
 def add_java_option(books: Books) -> None:
     """Write a line of an operator into the file that the package has brought and edited. It counts from now on."""
-    for name in HOSTS:
+    for name in books.hosts:
         books.rack.run(name, f"echo {_OWN_OPTION} | sudo tee -a /etc/{books.engine}/jvm.options")
 
 
@@ -150,7 +150,7 @@ def plugins_of(books: Books, plugin: str) -> list[str]:
 def logs(books: Books) -> str:
     """Return how each host sees its engine, for a failure that nobody can repeat at once."""
     show = f"sudo journalctl --no-pager --lines 300 --unit {books.engine} | grep -v WARNING | tail -n 80"
-    return "\n".join(f"---- {name} ----\n{books.rack.run(name, f'({show}) 2>&1 || true')}" for name in HOSTS)
+    return "\n".join(f"---- {name} ----\n{books.rack.run(name, f'({show}) 2>&1 || true')}" for name in books.hosts)
 
 
 def versions_of(books: Books) -> list[str]:
@@ -179,11 +179,11 @@ async def upgraded(
     """
     rack, own = books.rack, _OWN.format(books.engine)
     add_java_option(books)
-    before = {name: rack.run(name, own) for name in HOSTS}
+    before = {name: rack.run(name, own) for name in books.hosts}
     made = books.call("PUT", "/books?wait_for_active_shards=all", {"settings": {"number_of_replicas": 1}})
     made.raise_for_status()
     points = home / "crashes.json"
-    points.write_text(json.dumps([["acted", HOSTS[step % len(HOSTS)], step] for step in SubStep]))
+    points.write_text(json.dumps([["acted", books.hosts[step % len(books.hosts)], step] for step in SubStep]))
     log_in(books, monkeypatch)
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine stops processes for seconds
     server = RevivingServer(home, points)
@@ -193,19 +193,19 @@ async def upgraded(
             command(home, "image", "add", str(rack.home / "share" / file))
         adopt(books, home)
         found: dict[str, Any] = json.loads(command(home, "cluster", "inspect", "books", "--json"))
-        assert {name: host["version"] for name, host in found.items()} == dict.fromkeys(HOSTS, books.version)
-        async with probed([f"https://{address(name)}:9200" for name in HOSTS], books.ca):
+        assert {name: host["version"] for name, host in found.items()} == dict.fromkeys(books.hosts, books.version)
+        async with probed([f"https://{address(name)}:9200" for name in books.hosts], books.ca):
             words = ("upgrade", "books", "--to", target, "--json", *options)
             task = json.loads(await asyncio.to_thread(command, home, *words))
             task = await ended(home, server, task["task_id"])
             assert task["status"] == "SUCCESS", f"{task['fail_message']}\n{logs(books)}"
-            await nothing_left(rack)
+            await nothing_left(rack, books.hosts)
     finally:
         if not server.is_dead:
             server.kill()
-    assert versions_of(books) == [target.partition(":")[2]] * len(HOSTS)
+    assert versions_of(books) == [target.partition(":")[2]] * len(books.hosts)
     assert json.loads(points.read_text()) == []
     assert not any(books.call("GET", "/_cluster/settings").json().values())
-    assert {name: rack.run(name, own) for name in HOSTS} == before
+    assert {name: rack.run(name, own) for name in books.hosts} == before
     assert keep_java_option(books)
     return found
