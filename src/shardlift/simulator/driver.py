@@ -8,19 +8,30 @@ from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager
 
 from shardlift.errors import DriverError
-from shardlift.hosts.protocol import Backup, Machines, ProcessSeen, Provisioner, Restored, Stopped
+from shardlift.hosts.protocol import (
+    Backup,
+    HostUnreachableError,
+    Keeper,
+    Machines,
+    ProcessSeen,
+    Provisioner,
+    Restored,
+    Stopped,
+)
 from shardlift.model import Image, NewHost, Node, PluginSeen
+from shardlift.simulator import folders, membership
 from shardlift.simulator.build import extra_node
 from shardlift.simulator.interceptors import Interceptor, NoInterceptor
-from shardlift.simulator.parts import SimNode, again
+from shardlift.simulator.parts import Folder, KeptFiles, KeptTree, SimNode, again
 from shardlift.simulator.world import World
 from shardlift.system.program import Ended
 
 _STOP_S = 0.3
 _SCRIPT_S, _REBOOT_S = 5.0, 40.0
+_FULL = 0.96  # of a disk: `World.fill_disk` fills more
 
 
-class SimDriver(Machines, Provisioner):
+class SimDriver(Machines, Provisioner, Keeper):
     """The driver of one world."""
 
     prepares_at_once = True
@@ -56,8 +67,7 @@ class SimDriver(Machines, Provisioner):
     async def process(self, node: Node) -> ProcessSeen | None:
         world = self._world_of(node)
         world.advance()
-        known = world.nodes.get(node.name)
-        pid = None if known is None else known.pid
+        pid = self._node(node).pid if node.name in world.nodes else None
         return None if pid is None else ProcessSeen(pid, float(pid))
 
     async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> ProcessSeen:
@@ -91,14 +101,12 @@ class SimDriver(Machines, Provisioner):
         return self._node(node).image_id
 
     async def switch(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
-        simulated = self._node(node)
-        if simulated.pid is not None:
-            raise DriverError(f"{node.name} is running")
+        simulated = self._stopped(node)
         changed = False
         if fresh_data and key not in simulated.set_aside:
             async with self._effect("set aside", node):
                 simulated.set_aside[key], simulated.disk = simulated.disk, {}
-                simulated.node_id = f"id-new-{self._world_of(node).new_number()}"
+                simulated.node_id, simulated.folder = f"id-new-{self._world_of(node).new_number()}", Folder()
             changed = True
         if simulated.image_id != image.id:
             async with self._effect("switch", node):
@@ -118,6 +126,7 @@ class SimDriver(Machines, Provisioner):
             if simulated.disk:
                 simulated.set_aside[again(key)] = simulated.disk
             simulated.disk, simulated_source.disk = simulated_source.disk, {}
+            simulated.folder, simulated_source.folder = simulated_source.folder, Folder()
             new_id = f"id-new-{self._world_of(target).new_number()}"
             simulated.node_id, simulated_source.node_id = simulated_source.node_id, new_id
             simulated.taken_over.add(key)
@@ -144,6 +153,66 @@ class SimDriver(Machines, Provisioner):
         if keys:
             async with self._effect("discard", node):
                 simulated.set_aside |= {one: {} for one in keys}
+
+    async def keep_problems(self, nodes: Collection[Node]) -> Mapping[str, str]:
+        return {node.name: problem for node in nodes if (problem := self._node(node).keep_problem)}
+
+    async def keep_release(self, node: Node, *, key: str) -> None:
+        simulated = self._node(node)
+        known = simulated.kept.get(key)
+        if known is None or known.image_id != simulated.image_id:
+            async with self._effect("keep release", node):
+                tree = known.tree if known else None
+                simulated.kept[key] = KeptFiles(simulated.image_id, simulated.engine, simulated.version, tree)
+
+    async def keep_data(self, node: Node, *, key: str) -> int:
+        simulated, world = self._stopped(node), self._world_of(node)
+        if key not in simulated.kept:
+            raise DriverError(f"the release of {node.name} is not kept for {key}")
+        size_bytes = folders.data_bytes(world, simulated)
+        if simulated.filler_bytes + size_bytes > _FULL * simulated.disk_bytes:
+            raise DriverError(
+                f"cannot keep the data of {node.name}: No space left on device", remedy="free space on its disk"
+            )
+        async with self._effect("keep data", node):
+            folders.keep(world, simulated, simulated.kept[key])
+        return size_bytes
+
+    async def verify_kept(self, node: Node, *, key: str) -> None:
+        self._tree(node, key)
+
+    async def data_untouched(self, node: Node, *, key: str) -> bool:
+        kept = self._node(node).kept.get(key)
+        return kept is not None and kept.tree is not None and not kept.touched
+
+    async def return_to_kept(self, node: Node, *, key: str, attempt: str) -> None:
+        simulated = self._node(node)
+        if key in simulated.kept and attempt in simulated.kept[key].attempts:
+            return
+        self._stopped(node)
+        tree = self._tree(node, key)
+        async with self._effect("return", node):
+            membership.leave(self._world_of(node), simulated)  # if it was killed, the others may not know yet
+            folders.return_to(simulated, simulated.kept[key], tree)
+            simulated.kept[key].attempts.add(attempt)
+
+    async def free_kept(self, node: Node, *, key: str) -> None:
+        simulated = self._node(node)
+        if key in simulated.kept:
+            async with self._effect("free kept", node):
+                simulated.kept.pop(key, None)
+
+    def _tree(self, node: Node, key: str) -> KeptTree:
+        """Return the kept data. Raises DriverError unless it is whole, and belongs to this node."""
+        simulated, remedy = self._node(node), "restore a snapshot into a new cluster"
+        kept = simulated.kept.get(key)
+        if kept is None or kept.tree is None:
+            raise DriverError(f"the host of {node.name} has no kept data", remedy=remedy)
+        if kept.damaged:
+            raise DriverError(f"the kept data of {node.name} has changed", remedy=remedy)
+        if kept.tree.node_id != simulated.node_id:
+            raise DriverError(f"the kept data on the host of {node.name} belongs to another node", remedy=remedy)
+        return kept.tree
 
     async def survey(self, node: Node, host: str) -> NewHost:
         return NewHost(host, node.address, f"127.77.1.{1 + sum(host.encode()) % 250}", self._node(node).disk_bytes)
@@ -180,9 +249,7 @@ class SimDriver(Machines, Provisioner):
         return None
 
     async def reboot(self, node: Node, *, key: str, timeout_s: float) -> None:
-        simulated = self._node(node)
-        if simulated.pid is not None:
-            raise DriverError(f"{node.name} is running")
+        simulated = self._stopped(node)
         if f"reboot {key}" not in simulated.errands:
             await self._errand(f"reboot {key}", node, "reboot")
             await self._world_of(node).clock.sleep(_REBOOT_S)
@@ -211,7 +278,16 @@ class SimDriver(Machines, Provisioner):
     def _node(self, node: Node) -> SimNode:
         world = self._world_of(node)
         world.advance()
-        return world.nodes[node.name]
+        simulated = world.nodes[node.name]
+        if not simulated.reachable:
+            raise HostUnreachableError(f"the host of {node.name} does not answer", remedy="start that host")
+        return simulated
+
+    def _stopped(self, node: Node) -> SimNode:
+        simulated = self._node(node)
+        if simulated.pid is not None:
+            raise DriverError(f"{node.name} is running")
+        return simulated
 
     @asynccontextmanager
     async def _effect(self, what: str, node: Node) -> AsyncIterator[None]:

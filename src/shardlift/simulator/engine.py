@@ -40,6 +40,7 @@ from shardlift.simulator.settings import DEFAULT_RATE
 from shardlift.simulator.world import World
 
 _NO_MASTER = 503
+_DISABLED = 500
 _NOT_FOUND = 400
 _CALL_S = 0.01
 _FIRST_VOTING = 7
@@ -252,7 +253,7 @@ class SimEngine(Engine):
     async def snapshots(self, repository: str, detailed: Collection[str] | None = None) -> tuple[SnapshotSeen, ...]:
         del repository
         async with self._call("snapshots") as world:
-            return snapshots.listed(world, detailed)
+            return snapshots.listed(_with_repository(world), detailed)
 
     async def mounts(self) -> tuple[Mount, ...]:
         async with self._call("mounts") as world:
@@ -260,11 +261,11 @@ class SimEngine(Engine):
 
     async def take_snapshot(self, repository: str, name: str, indices: str) -> None:
         async with self._call("take_snapshot", f"{repository}/{name}", effect=True) as world:
-            snapshots.begin(world, name, indices)
+            snapshots.begin(_with_repository(world), name, indices)
 
     async def delete_snapshot(self, repository: str, name: str) -> None:
         async with self._call("delete_snapshot", f"{repository}/{name}", effect=True) as world:
-            snapshots.delete(world, name)
+            snapshots.delete(_with_repository(world), name)
 
     async def close(self) -> None:
         return None
@@ -294,6 +295,14 @@ class SimEngine(Engine):
         if master and (world.elected is None or not world.nodes[world.elected].working):
             raise EngineError("no elected master", status=_NO_MASTER)
         return world
+
+
+def _with_repository(world: World) -> World:
+    """Return the world. Raises EngineError while its repository fails."""
+    if world.repository_disabled:
+        reason = "the contents of the repository do not match its expected state; it has been disabled"
+        raise EngineError(f"repository_exception: {reason}", status=_DISABLED)
+    return world
 
 
 def _before_voting(world: World) -> bool:

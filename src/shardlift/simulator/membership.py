@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from shardlift.simulator import movement
+from shardlift.simulator import folders, movement
 from shardlift.simulator.parts import Due, SimNode
 from shardlift.simulator.state import ClusterState
 
@@ -37,9 +37,9 @@ def begin(cluster: ClusterState, node: SimNode) -> None:
     node.hung = False
     node.started_at_ms = cluster.wall_ms(cluster.now_s)
     node.writes = 0
-    node.cold = True
+    node.cold, node.remembers = True, False
     pid = node.pid
-    if node.starts:
+    if node.starts and node.fails_with != node.image_id and not folders.too_new(node):
         cluster.later(node.boot_s * node.slowness, "booted", node.name, pid)
     else:
         cluster.later(_START_FAILS_S, "start_failed", node.name, pid)
@@ -47,6 +47,7 @@ def begin(cluster: ClusterState, node: SimNode) -> None:
 
 def end(cluster: ClusterState, node: SimNode) -> None:
     """End the process. Its data stays on its disk. The other nodes do not know yet."""
+    folders.close(cluster, node)
     node.pid, node.serving, node.hung, node.booted = None, False, False, False
     cluster.keep(node)
 
@@ -141,7 +142,8 @@ def _elect(cluster: ClusterState) -> str:
     if 2 * votes <= len(cluster.voters) or not able:
         return ""
     # A node in the cluster wins over one that has just booted, because its cluster state is newer.
-    elected = min(able, key=lambda node: not node.up)
+    elected = min(able, key=lambda node: (not node.up, node.folder.returned))
+    folders.elected(cluster, elected)
     cluster.elected = elected.name
     elected.up = elected.serving = True
     reconfigure(cluster)
@@ -190,6 +192,7 @@ def _joins(cluster: ClusterState, name: str, pid: int) -> str:
         node.log.append(f"refused to join: all other nodes are newer than {node.version}")
         return f"{node.name} is refused: the cluster is newer"
     node.up = node.serving = True
+    folders.joined(node)
     reconfigure(cluster)
     movement.node_joined(cluster, node)
     movement.reroute(cluster)
@@ -218,7 +221,13 @@ def _start_failed(cluster: ClusterState, name: str, pid: int) -> str:
     if node.pid != pid:
         return ""
     node.pid = None
-    node.log.append("Unrecognized VM option 'Nonsense'")
+    if folders.too_new(node):
+        node.log.append(f"cannot downgrade a node to version [{node.version}]: a newer one has opened its data")
+    elif node.fails_with == node.image_id:
+        node.folder.opened_by = node.release
+        node.log.append("fatal exception while booting: Failed to parse mappings")
+    else:
+        node.log.append("Unrecognized VM option 'Nonsense'")
     return f"{node.name} does not start"
 
 

@@ -122,6 +122,7 @@ def _assign_primary(cluster: ClusterState, copy: Copy) -> None:
             copy.aid = cluster.new_number()
             cluster.routing.put(copy, CopyState.STARTED, target.name)
             shard.in_sync.add(copy.aid)
+            target.opens_copy()
         return
     for node in cluster.nodes.values():
         data = node.disk.get(copy.group)
@@ -129,6 +130,7 @@ def _assign_primary(cluster: ClusterState, copy: Copy) -> None:
             copy.aid, copy.documents = data.aid, data.documents
             cluster.routing.put(copy, CopyState.STARTED, node.name)
             del node.disk[copy.group]
+            node.opens_copy()
             return
 
 
@@ -179,6 +181,7 @@ def _best(cluster: ClusterState, copy: Copy) -> SimNode | None:
 def _begin(cluster: ClusterState, copy: Copy, target: SimNode) -> None:
     primary = cluster.primary(copy.group)
     assert primary is not None, "the decider replica_after_primary_active requires it"
+    target.opens_copy()
     data = target.disk.get(copy.group)
     if data is not None and not data.leased:
         data = None

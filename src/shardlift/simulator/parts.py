@@ -28,6 +28,44 @@ class Data:
     leased: bool = True
 
 
+@dataclass(slots=True)
+class Folder:
+    """What a data folder holds besides shards.
+
+    `opened_by`: the `SimNode.release` that has used it last. `state`: the cluster's state when the node stopped.
+    `returned`: the folder was made from kept files, and the node has not joined since.
+    """
+
+    opened_by: tuple[bool, Version] | None = None
+    state: Metadata | None = None
+    returned: bool = False
+
+
+@dataclass(slots=True)
+class KeptTree:
+    """A kept data folder."""
+
+    node_id: str
+    disk: list[tuple[Group, Data]]
+    folder: Folder
+
+
+@dataclass(slots=True)
+class KeptFiles:
+    """What a host keeps for one upgrade: the release, and then the data.
+
+    `touched`: the node has opened or created a shard copy since. `attempts`: the returns that are complete.
+    """
+
+    image_id: str
+    engine: EngineKind
+    version: Version
+    tree: KeptTree | None = None
+    touched: bool = False
+    damaged: bool = False
+    attempts: set[str] = field(default_factory=set)
+
+
 @dataclass(slots=True, eq=False)
 class SimNode:
     """A node: its host, its process, and whether it is in the cluster (`up`).
@@ -41,6 +79,9 @@ class SimNode:
     - `cold`: it has recovered nothing since it booted.
     - `errands`: what its host has done for the operator, by key. A script that contains `exit 1` fails.
     - `stray`: it has lost its configuration, and forms a cluster of its own at its next start.
+    - `kept`: what its host keeps, by the upgrade's key. `keep_problem`: why the host cannot, empty if it can.
+    - `fails_with`: id of an image whose process opens the data folder, and then ends.
+    - `remembers`: its process has the cluster's state in memory. `reachable`: its host answers.
     """
 
     name: str
@@ -75,6 +116,12 @@ class SimNode:
     slowness: float = 1.0
     stray: bool = False
     load_1m: float | None = LOAD_1M
+    folder: Folder = field(default_factory=Folder)
+    kept: dict[str, KeptFiles] = field(default_factory=dict)
+    keep_problem: str = ""
+    fails_with: str = ""
+    remembers: bool = True
+    reachable: bool = True
 
     @property
     def release(self) -> tuple[bool, Version]:
@@ -98,6 +145,11 @@ class SimNode:
     def working(self) -> bool:
         """It is in the cluster, and its process answers."""
         return self.up and self.pid is not None and not self.hung
+
+    def opens_copy(self) -> None:
+        """Note that it opens or creates a shard copy, so that its data differs from all kept data."""
+        for kept in self.kept.values():
+            kept.touched = True
 
 
 def again(key: str) -> str:
@@ -196,6 +248,22 @@ class SimIndex:
     @property
     def expands(self) -> bool:
         return self.settings.get("index.auto_expand_replicas", "false") != "false"
+
+
+@dataclass(slots=True)
+class Metadata:
+    """The part of the cluster's state that a master writes to its disk. A later one has a higher `number`.
+
+    `snapshots`: the names that it expects in the repository.
+    """
+
+    number: int
+    persistent: dict[str, str]
+    voting_excluded: set[str]
+    upgrade_modes: set[str]
+    indices: list[SimIndex]
+    shards: list[tuple[Group, Shard]]
+    snapshots: set[str]
 
 
 @dataclass(slots=True)

@@ -4,14 +4,27 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Mapping
-from dataclasses import asdict, fields
+from dataclasses import asdict, dataclass, field, fields
+from functools import cache
 from typing import Any
 
 from pydantic import TypeAdapter
 
 from shardlift.errors import DriverError
 from shardlift.model import OWN_ZONE_ATTRIBUTE, CopyState, EngineKind, SnapshotSeen, Version
-from shardlift.simulator.parts import Copy, Data, Flow, Group, Move, Reindex, Shard, SimIndex, SimNode
+from shardlift.simulator.parts import (
+    Copy,
+    Data,
+    Flow,
+    Folder,
+    Group,
+    KeptFiles,
+    Move,
+    Reindex,
+    Shard,
+    SimIndex,
+    SimNode,
+)
 from shardlift.simulator.world import World
 
 FORMAT = 2
@@ -22,6 +35,26 @@ _WORLD = ("now_s", "last_number", "flow_number", "elected", "failed_writes", "wr
 _SNAPSHOTS = TypeAdapter(tuple[SnapshotSeen, ...])
 
 Document = dict[str, Any]
+
+
+@dataclass(slots=True)
+class _Host:
+    """The fields of a node that are stored apart, because earlier versions refuse a node with unknown fields."""
+
+    folder: Folder = field(default_factory=Folder)
+    kept: dict[str, KeptFiles] = field(default_factory=dict)
+    keep_problem: str = ""
+    fails_with: str = ""
+    remembers: bool = True
+    reachable: bool = True
+
+
+_APART = tuple(one.name for one in fields(_Host))
+
+
+@cache
+def _hosts() -> TypeAdapter[dict[str, _Host]]:
+    return TypeAdapter(dict[str, _Host])
 
 
 def trim(world: World) -> None:
@@ -35,6 +68,7 @@ def trim(world: World) -> None:
 def to_document(world: World) -> Document:
     """Return the world as JSON-ready data. Raises TypeError if an event without a name is due."""
     positions = {id(copy): at for at, copy in enumerate(world.copies)}
+    hosts = {name: _Host(*(getattr(node, one) for one in _APART)) for name, node in world.nodes.items()}
     return {
         "format": FORMAT,
         **{name: getattr(world, name) for name in _WORLD},
@@ -52,6 +86,9 @@ def to_document(world: World) -> Document:
         "snapshots": _SNAPSHOTS.dump_python(tuple(world.snapshots.values()), mode="json"),
         "reindexing": {task: asdict(one) for task, one in world.reindexing.items()},
         "nodes": [_node(node) for node in world.nodes.values()],
+        "hosts": _hosts().dump_python(hosts, mode="json", exclude_defaults=True),
+        "undone_writes": world.undone_writes,
+        "repository_disabled": world.repository_disabled,
         "indices": [_plain(index) | {"created_on": str(index.created_on)} for index in world.indices.values()],
         "copies": [_plain(copy) for copy in world.copies],
         "shards": [[*group, shard.acknowledged, sorted(shard.in_sync)] for group, shard in world.shards.items()],
@@ -92,6 +129,11 @@ def _restore(world: World, document: Mapping[str, Any]) -> None:
     world.snapshots = {one.name: one for one in _SNAPSHOTS.validate_python(document.get("snapshots", ()))}
     world.reindexing = {task: Reindex(**one) for task, one in document.get("reindexing", {}).items()}
     world.nodes = {one["name"]: _restored_node(world.nodes.get(one["name"]), one) for one in document["nodes"]}
+    for name, host in _hosts().validate_python(document.get("hosts", {})).items():
+        for one in _APART:
+            setattr(world.nodes[name], one, getattr(host, one))
+    world.undone_writes = document.get("undone_writes", 0)
+    world.repository_disabled = document.get("repository_disabled", False)
     world.indices = {one["name"]: _restored_index(one) for one in document["indices"]}
     world.copies = [Copy(**{**one, "state": CopyState(one["state"])}) for one in document["copies"]]
     world.shards = {
@@ -141,7 +183,8 @@ def _restored_disk(rows: list[list[Any]]) -> dict[Group, Data]:
 
 def _node(node: SimNode) -> Document:
     set_aside = {key: _disk(disk) for key, disk in node.set_aside.items()}
-    return _plain(node) | {"version": str(node.version), "disk": _disk(node.disk), "set_aside": set_aside}
+    plain = {name: value for name, value in _plain(node).items() if name not in _APART}
+    return plain | {"version": str(node.version), "disk": _disk(node.disk), "set_aside": set_aside}
 
 
 def _restored_node(known: SimNode | None, document: Document) -> SimNode:

@@ -1,6 +1,6 @@
 """What a simulated cluster consists of at one moment, and what is due to happen in it.
 
-The modules above this one change it: deciders, movement, membership and snapshots.
+The modules above this one change it: deciders, movement, membership, folders and snapshots.
 """
 
 from __future__ import annotations
@@ -22,6 +22,9 @@ class ClusterState:
 
     `configured`: cluster settings in the file of every node. `zone_attribute`: the name under which nodes have their
     zone. `attributes`: their other attributes, by node name.
+
+    `undone_writes`: acknowledged writes that the cluster has dropped when it returned to an older state.
+    `repository_disabled`: the repository is not what that state expects, and fails until it is registered again.
     """
 
     def __init__(self, nodes: list[SimNode], indices: list[SimIndex], copies: list[Copy], clock: Clock) -> None:
@@ -50,6 +53,8 @@ class ClusterState:
         self.snapshots: dict[str, SnapshotSeen] = {}
         self.reindexing: dict[str, Reindex] = {}
         self.failed_writes = 0
+        self.undone_writes = 0
+        self.repository_disabled = False
         self.clock = clock
         self.speed = 1.0
         self.now_s = clock.elapsed_s()

@@ -98,13 +98,14 @@ class World(ClusterState):
 
     def write(self) -> None:
         """Write one document to each shard. A write counts as acknowledged once every in-sync copy has it."""
+        blocked = self.elected is None and not self.quorum_without(())  # through an election, a write only waits
         for group, shard in self.shards.items():
             if not self.indices[group[0]].writable:
                 continue
             primary = next((copy for copy in self.group(group) if copy.primary and copy.serving), None)
             others = [copy for copy in self.group(group) if copy.serving and not copy.primary]
             holders = [] if primary is None else [primary, *others]
-            if primary is None or not all(self.nodes[copy.node or ""].working for copy in holders):
+            if blocked or primary is None or not all(self.nodes[copy.node or ""].working for copy in holders):
                 # The others have not noticed yet that a node hangs or died: the write waits, and times out.
                 self.failed_writes += 1
                 continue
@@ -112,7 +113,7 @@ class World(ClusterState):
                 copy.documents = primary.documents + 1 if copy is not primary else copy.documents
             primary.documents += 1
             self.nodes[primary.node or ""].writes += 1
-            shard.acknowledged = primary.documents
+            shard.acknowledged = max(shard.acknowledged + 1, primary.documents)  # a new write hides no lost one
             shard.in_sync = {copy.aid for copy in holders}
 
     def _writes_until(self, until_s: float) -> None:
@@ -215,7 +216,7 @@ class World(ClusterState):
         """Free all disks, and let all nodes start again, as a person does after a failure."""
         self.advance()
         for node in self.nodes.values():
-            node.starts = True
+            node.starts, node.fails_with, node.reachable = True, "", True
             node.filler_bytes = min(node.filler_bytes, node.disk_bytes // 5)
         self.changed()
 
@@ -240,6 +241,13 @@ class World(ClusterState):
             raise KeyError(f"{name} is not running")
         membership.end(self, node)
         membership.notice(self, node)
+
+    def kill_host(self, name: str) -> None:
+        """Cut the power of a host. It does not answer until `repair`, and its node does not start by itself."""
+        self.advance()
+        self.nodes[name].reachable = False
+        if self.nodes[name].pid is not None:
+            self.kill_node(name)
 
     def hang_node(self, name: str) -> None:
         self.advance()

@@ -1,0 +1,97 @@
+"""The data folders of simulated nodes: what survives a stop of all nodes, and what a return to kept files brings back.
+
+The cluster has one state, which lives on in the folders of its master-eligible nodes. Only a return to kept files gives
+a node an older one. It counts once such a node is elected, and no master with the newer state is awake.
+"""
+
+from __future__ import annotations
+
+from copy import deepcopy
+
+from shardlift.model import CopyState
+from shardlift.simulator.parts import Copy, Folder, KeptFiles, KeptTree, Metadata, SimNode
+from shardlift.simulator.state import ClusterState
+
+
+def close(cluster: ClusterState, node: SimNode) -> None:
+    """Write into the folder what the process knows as it ends."""
+    if node.booted:
+        node.folder.opened_by = node.release
+    if node.kept and node.eligible and node.up:  # without kept files, nobody will ask for it
+        node.folder.state = _metadata(cluster)
+
+
+def too_new(node: SimNode) -> bool:
+    """Whether a newer version than the node's has opened its folder."""
+    return node.folder.opened_by is not None and node.folder.opened_by > node.release
+
+
+def joined(node: SimNode) -> None:
+    """Give the node the present state of the cluster."""
+    node.remembers, node.folder.state, node.folder.returned = True, None, False
+
+
+def elected(cluster: ClusterState, node: SimNode) -> None:
+    """Let a new master read the state from its disk, if no master has it in memory. Transient settings are lost."""
+    if not any(one.eligible and one.awake and one.remembers for one in cluster.nodes.values()):
+        cluster.transient.clear()
+        if node.folder.returned:
+            states = [one.folder.state for one in cluster.nodes.values() if one.folder.returned and one.folder.state]
+            _go_back(cluster, max(states, key=lambda state: state.number))
+    joined(node)
+
+
+def data_bytes(cluster: ClusterState, node: SimNode) -> int:
+    """Return the size of the data of a stopped node."""
+    return sum(cluster.indices[index].copy_bytes for index, _ in node.disk if index in cluster.indices)
+
+
+def keep(cluster: ClusterState, node: SimNode, kept: KeptFiles) -> None:
+    """Keep the folder of a stopped node."""
+    state = node.folder.state or (_metadata(cluster) if node.eligible else None)
+    kept.tree = deepcopy(KeptTree(node.node_id, list(node.disk.items()), Folder(node.folder.opened_by, state)))
+    kept.touched = kept.damaged = False
+
+
+def return_to(node: SimNode, kept: KeptFiles, tree: KeptTree) -> None:
+    """Give a stopped node its kept release, and a copy of its kept folder."""
+    tree = deepcopy(tree)
+    node.image_id, node.engine, node.version = kept.image_id, kept.engine, kept.version
+    node.disk, node.folder = dict(tree.disk), tree.folder
+    node.folder.returned, kept.touched = True, False
+
+
+def _metadata(cluster: ClusterState) -> Metadata:
+    return Metadata(
+        number=cluster.new_number(),
+        persistent=dict(cluster.persistent),
+        voting_excluded=set(cluster.voting_excluded),
+        upgrade_modes=set(cluster.upgrade_modes),
+        indices=deepcopy(list(cluster.indices.values())),
+        shards=deepcopy(list(cluster.shards.items())),
+        snapshots=set(cluster.snapshots),
+    )
+
+
+def _go_back(cluster: ClusterState, state: Metadata) -> None:
+    """Replace the cluster's state by an older one. All copies must be found on the disks again."""
+    state, before = deepcopy(state), cluster.shards
+    for node in cluster.nodes.values():
+        cluster.keep(node)
+    cluster.persistent, cluster.voting_excluded = state.persistent, state.voting_excluded
+    cluster.upgrade_modes = state.upgrade_modes
+    cluster.repository_disabled = state.snapshots != set(cluster.snapshots)
+    cluster.indices, cluster.shards = {index.name: index for index in state.indices}, dict(state.shards)
+    cluster.moves, cluster.reindexing, cluster.copies = [], {}, []
+    for group, shard in cluster.shards.items():
+        found = [node.disk[group] for node in cluster.nodes.values() if group in node.disk]
+        shard.acknowledged = max([shard.acknowledged, *(one.documents for one in found if one.aid in shard.in_sync)])
+        reason = "CLUSTER_RECOVERED" if shard.in_sync else "INDEX_CREATED"
+        cluster.copies += [
+            Copy(*group, number == 0, CopyState.UNASSIGNED, None, reason=reason)
+            for number in range(cluster.indices[group[0]].replicas + 1)
+        ]
+    cluster.index_groups()
+    for group, shard in before.items():
+        left = cluster.shards[group].acknowledged if group in cluster.shards else 0
+        cluster.undone_writes += max(shard.acknowledged - left, 0)
