@@ -19,6 +19,7 @@ from shardlift.model import (
     HealthSeen,
     HostSeen,
     Installed,
+    Kept,
     NewHost,
     Node,
     PluginSeen,
@@ -48,6 +49,7 @@ from tests.support.clusters.observations import (
     rules_of,
     seen,
     to_elasticsearch_9,
+    with_downtime,
     with_roles,
 )
 
@@ -130,6 +132,12 @@ BLOCKS: dict[str, RuleInput] = {
     "security_documents_current": rule_input(readiness=Readiness(old_security=True)),
     "clients_supported": rule_input(settings=ClusterSettings({"compatibility.override_main_response_version": "true"})),
     "certificates_valid": rule_input(readiness=Readiness(expiry={"certs/node.pem": datetime.now(UTC)})),
+    "upgrade_finalized": rule_input(cluster=replace(CLUSTER, kept=Kept("t", OLD.id, OLD.reference, datetime.now(UTC)))),
+    "all_nodes_stop": with_downtime(nodes=(*map(member, NAMES[:2]), member("stranger-9-1"))),
+    "cluster_can_form": with_downtime(
+        readiness=Readiness(hosts=(HostSeen(NAMES[0], {"gateway.recover_after_data_nodes": "3"}, 21, own_java=False),))
+    ),
+    "way_back_exists": with_downtime(keep_problems=None),
 }
 
 # rule -> a rule input for which only that rule has a finding, a warning
@@ -151,6 +159,9 @@ WARNS: dict[str, RuleInput] = {
     "others_in_order": rule_input(readiness=Readiness(), indices=(index(), index(".kibana_1"))),
     "wazuh_supported": rule_input(nodes=tuple(member(name, home="/usr/share/wazuh-indexer") for name in NAMES)),
     "graylog_supported": rule_input(indices=(index(), index("graylog_0"))),
+    "downtime_needed": rule_input(IN_PLACE, downtime=True, keep_problems={}),
+    "no_transient_settings": with_downtime(settings=ClusterSettings(transient={"indices.breaker.total.limit": "80%"})),
+    "kept_files_fit": with_downtime(shards=(copy(NAMES[0], primary=True, size_bytes=800),)),
 }
 
 # rule -> a rule input, and batches by positions of nodes, for which exactly that rule has a finding

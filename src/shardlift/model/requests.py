@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Generic, Literal, TypeVar
 
+from shardlift.errors import UsageError
 from shardlift.model import (
     Cluster,
     InstanceType,
@@ -86,6 +87,30 @@ class UpgradeRequest:
     rehearse: bool | None = None
     needs_batches: bool = False
 
+    def __post_init__(self) -> None:
+        require_fitting(self.policy, self.strategy, self.batch_size)
+
+
+def require_fitting(policy: Policy, strategy: Strategy | None = None, batch_size: int = 1) -> None:
+    """Raise UsageError if a request has a downtime, and also something that needs other nodes to go on."""
+    if not policy.downtime:
+        return
+    if policy.canary:
+        raise _not_with_downtime("canary", "true", "none can go first as a canary")
+    if strategy is not None and strategy.empties:
+        raise _not_with_downtime("strategy", str(strategy), "none is left to take shard copies")
+    if batch_size > 1:
+        raise _not_with_downtime("batch_size", batch_size, "there are no batches")
+
+
+def _not_with_downtime(name: str, value: object, because: str) -> UsageError:
+    return UsageError(
+        f"with a downtime all nodes stop together, so {because}",
+        field=name,
+        value=value,
+        remedy=f"leave out --{name.replace('_', '-')} or --downtime",
+    )
+
 
 @dataclass(frozen=True, slots=True)
 class PolicyChange:
@@ -147,6 +172,9 @@ class RestartRequest:
     value: str = "all"
     policy: Policy = field(default_factory=Policy)
 
+    def __post_init__(self) -> None:
+        require_fitting(self.policy)
+
 
 Move = MigrateRequest | ReplaceRequest | RestartRequest
 
@@ -158,6 +186,8 @@ class Intent:
     `chosen`: names of the nodes, None for those that do not run the image yet. `to_zones`: the new zones of those that
     move. `unsaved`: nodes come back with an empty disk, and Shardlift does not evacuate them before. `zones`: the
     requested change of zones. `rehearse`: the same as in UpgradeRequest. `hosts`: the new host of each node that moves.
+    `snapshot_first`: a check counts on a snapshot that Shardlift would take. `node_s`: how long a node was away in the
+    cluster's last task; None if unknown.
     """
 
     kind: TaskKind
@@ -174,6 +204,8 @@ class Intent:
     needs_batches: bool = False
     policy: Policy = field(default_factory=Policy)
     rehearse: bool | None = None
+    snapshot_first: bool = False
+    node_s: float | None = None
 
     @property
     def installs(self) -> bool:
@@ -184,7 +216,7 @@ class Intent:
 def upgrade_intent(cluster: Cluster, request: UpgradeRequest) -> Intent:
     return Intent(
         kind=TaskKind.UPGRADING,
-        strategy=request.strategy or cluster.strategy,
+        strategy=Strategy.IN_PLACE if request.policy.downtime else request.strategy or cluster.strategy,
         agency=request.agency,
         backup_check=request.backup_check,
         load_check=request.load_check,

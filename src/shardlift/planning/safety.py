@@ -113,6 +113,11 @@ class Electorate:
         return None
 
 
+def can_roll(masters: int, data_nodes: int) -> bool:
+    """Return whether a cluster with so many master-eligible and data nodes goes on while any one node is away."""
+    return masters >= MASTERS_MIN and data_nodes > 1
+
+
 def electorate(nodes: Collection[NodeSeen], voting: VotingSeen | None, minimum: str | None = None) -> Electorate:
     """Return who elects the master now. `minimum`: the value of `discovery.zen.minimum_master_nodes`, if known."""
     masters = [node for node in nodes if node.master_eligible]

@@ -84,6 +84,7 @@ from shardlift.watching.monitor import Monitor
 from shardlift.watching.presence import Presences
 from shardlift.work.admission import Admission, Patience, required_plan
 from shardlift.work.checking.check import check_intent, check_rules, require_checkable
+from shardlift.work.checking.earlier_tasks import with_usual_time
 from shardlift.work.checking.reports import CheckReport
 from shardlift.work.checking.threads import in_thread_if_large
 from shardlift.work.snapshots import Snapshots
@@ -345,20 +346,20 @@ class Service:
         A rehearsal brings the image to the hosts, and removes it again. `snapshot`: Shardlift would take one first.
         """
         cluster = await self.cluster(request.cluster_id, project_id)
-        if snapshot:
-            report = await self.check(replace(request, backup_check=False))
-            return await self.upgrade_paths.after_snapshot(cluster, report)
         permit_check(self.backend, cluster)
         permit_policy(request.policy)
         cluster = await self.adoption.refreshed(cluster, keep=False)
         require_checkable(cluster)
         image = self.backend.target(cluster, request.image or usual_target(cluster, self.backend.images()))
-        intent = upgrade_intent(cluster, request)
-        if not intent.rehearse:
+        intent = replace(upgrade_intent(cluster, request), snapshot_first=snapshot)
+        intent = await with_usual_time(self.store, cluster, intent)
+        if intent.rehearse:
+            _require_ssh(cluster, self.backend.hosts(cluster))
+            report = await self.admission.rehearse(cluster, image, intent)
+        else:
             with self.activities.recording(cluster.id):
-                return await check_intent(self.backend, self.clock, cluster, image, intent)
-        _require_ssh(cluster, self.backend.hosts(cluster))
-        return await self.admission.rehearse(cluster, image, intent)
+                report = await check_intent(self.backend, self.clock, cluster, image, intent)
+        return await self.upgrade_paths.after_snapshot(cluster, report) if snapshot else report
 
     @needs(Right.RUN_TASKS)
     async def runbook(self, request: UpgradeRequest) -> tuple[Action, ...]:

@@ -15,11 +15,9 @@ from shardlift.model import (
     Image,
     Observation,
     Task,
-    TaskStatus,
     UpgradePathStatus,
 )
 from shardlift.model.requests import UpgradeRequest
-from shardlift.planning.estimates.first_estimate import restart_s
 from shardlift.planning.paths.upgrade_path import find_upgrade_path
 from shardlift.planning.snapshots import LastSnapshots, last_snapshots
 from shardlift.service.service import Service
@@ -28,8 +26,7 @@ from shardlift.store.time_series import series_of
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing, last_turn
 from shardlift.watching.monitor import FRESH_S, OLD_S
-
-_EARLIER_MAX = 3
+from shardlift.work.checking.earlier_tasks import usual_node_s
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,8 +150,7 @@ async def survey(service: Service, standing: Standing) -> Survey | None:
 
 async def usual_restart_s(service: Service, cluster: Cluster) -> float | None:
     """Return how long a node took in the cluster's last good task."""
-    tasks: Sequence[Task] = (await service.tasks(cluster.id, limit=_EARLIER_MAX)).items
-    return next((restart_s(one) for one in tasks if one.status is TaskStatus.SUCCESS and not one.policy.by_hand), None)
+    return await usual_node_s(service.store, cluster)
 
 
 def releases_for(service: Service, cluster: Cluster) -> list[tuple[Image, int]]:

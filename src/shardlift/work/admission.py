@@ -4,7 +4,8 @@
 2. Download, inspect and rehearse, under the cluster lease.
 3. Observe again, ask all rules, and store the task. A refusal tidies the hosts, and stores nothing.
 
-If a client cannot wait for step 2, the task is stored with the plan of step 1, and prepares the hosts itself.
+If a client cannot wait for step 2, the task is stored with the plan of step 1, and prepares the hosts itself. A
+task with a downtime never is, because its plan depends on what the hosts can keep.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from shardlift.store.leases import Lease, Leases, despite_late_renewals
 from shardlift.store.store import Store, require_free, require_idle
 from shardlift.system.clock import Clock
 from shardlift.work.checking.check import check_before_hosts, check_intent, check_rules
+from shardlift.work.checking.earlier_tasks import with_usual_time
 from shardlift.work.checking.reports import CheckReport
 
 Keep = Callable[[Task], Awaitable[None]]
@@ -84,6 +86,7 @@ class Admission:
         """
         require_free(cluster)
         intent = replace(intent, rehearse=intent.installs and intent.rehearse is not False)
+        intent = await with_usual_time(self.store, cluster, intent)
         hosts, draft = self.backend.hosts(cluster), None
         with self.activities.recording(cluster.id):
             if not intent.policy.operated and (hosts.inspects or (intent.installs and not hosts.prepares_at_once)):
@@ -129,7 +132,7 @@ class Admission:
         patience: Patience | None,
     ) -> Task:
         """Return the task after steps 2 and 3, or the `draft` of step 1 once the patience has ended."""
-        limit = asyncio.timeout_at(patience.until if patience and draft else None)
+        limit = asyncio.timeout_at(patience.until if patience and draft and not draft.plan.downtime else None)
         new_hosts = {node.name: node.host for node in (draft.plan.nodes if draft else ()) if node.host}
         try:
             try:

@@ -125,6 +125,18 @@ def rule_input(strategy: Strategy = Strategy.DRAIN, **more: object) -> RuleInput
     return replace(base, **own)  # type: ignore[arg-type]
 
 
+def with_downtime(size: int = 2, **more: object) -> RuleInput:
+    """Return the rule input of an upgrade with a downtime, on so many nodes, whose hosts keep the old version."""
+    base: dict[str, object] = {
+        "cluster": replace(CLUSTER, nodes=CLUSTER.nodes[:size]),
+        "nodes": tuple(map(member, NAMES[:size])),
+        "shards": (copy(NAMES[0], primary=True), copy(NAMES[1] if size > 1 else None, primary=False)),
+        "downtime": True,
+        "keep_problems": {},
+    }
+    return rule_input(Strategy.IN_PLACE, **(base | more))
+
+
 def to_elasticsearch_9(*found: Deprecation, **more: object) -> RuleInput:
     """Return the rule input of a cluster of 8.19.0 that is to go to 9.2.4. `found`: what its own check reports."""
     es = EngineKind.ELASTICSEARCH

@@ -13,7 +13,17 @@ from shardlift.cli.connection.session import client_of, session_of
 from shardlift.cli.display.activities import post_watched
 from shardlift.cli.display.check import check_sheet
 from shardlift.cli.display.output import AsJson, print_json, say
-from shardlift.cli.options.common import ByHand, ClusterRef, Gate, HostCommand, Verbose, Window, policy_body, types_of
+from shardlift.cli.options.common import (
+    ByHand,
+    ClusterRef,
+    Downtime,
+    Gate,
+    HostCommand,
+    Verbose,
+    Window,
+    policy_body,
+    types_of,
+)
 from shardlift.errors import RefusedError, UsageError
 from shardlift.model.values import listed
 from shardlift.text.readable import some
@@ -98,6 +108,7 @@ def restart(
     canary: Annotated[
         bool, typer.Option("--canary", help="Restart one node first. It takes no shards until `task approve`.")
     ] = False,
+    downtime: Downtime = False,
     gate: Gate = None,
     window: Window = None,
     by_hand: ByHand = False,
@@ -122,7 +133,9 @@ def restart(
         )
     by, value = words[0] if words else ("role", "all")
     value = types_of(value) if by == "role" else value
-    policy = policy_body(canary=canary, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
+    policy = policy_body(
+        canary=canary, gate=gate, window=window, by_hand=by_hand, host_command=host_command, downtime=downtime
+    )
     body = {"by": by, "value": value, "policy": policy, "script": str(run.absolute()) if run else "", "reboot": reboot}
     _begin(context, cluster, "restart", body, check=check, watch=watch, as_json=as_json)
 

@@ -137,6 +137,7 @@ def upgrade_command(ref: str, body: Document, last: str) -> str:
         ("--host-command", shlex.join(policy.get("host_command", ()))),
     ]
     flags = {
+        "--downtime": policy.get("downtime"),
         "--canary": policy["canary"],
         "--no-canary": policy["canary"] is False,
         "--no-rehearse": body["rehearse"] is False,

@@ -26,7 +26,7 @@ from shardlift.cli.display.check import check_sheet
 from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.operations import pull_for
 from shardlift.cli.display.output import AsJson, print_json, stdout
-from shardlift.cli.options.common import ByHand, ClusterRef, Gate, HostCommand, Verbose, Window, policy_body
+from shardlift.cli.options.common import ByHand, ClusterRef, Downtime, Gate, HostCommand, Verbose, Window, policy_body
 from shardlift.cli.options.completion import cluster_names
 from shardlift.cli.options.login import (
     ApiKeyFile,
@@ -92,6 +92,7 @@ def check(
     gate: Gate = None,
     window: Window = None,
     via: Via = None,
+    downtime: Downtime = False,
     snapshot: SnapshotFirst = False,
     user: User = None,
     password_file: PasswordFile = None,
@@ -133,9 +134,9 @@ def check(
             cluster, user=user, password_file=password_file, api_key_file=api_key_file, token_file=token_file,
             client_cert=client_cert, ca=ca, fingerprint=fingerprint, insecure=insecure,
         )  # fmt: skip
-        asked = access | body | {"strategy": strategy or Strategy.AUTO}
+        asked = access | body | {"strategy": strategy or Strategy.AUTO} | ({"downtime": True} if downtime else {})
         raise typer.Exit(_check_url(client, asked, report, as_json=as_json))
-    policy = policy_body(canary=canary, gate=gate, window=window, by_hand=False, host_command=None)
+    policy = policy_body(canary=canary, gate=gate, window=window, by_hand=False, host_command=None, downtime=downtime)
     body |= {"via": via or [], "load_check": load_check, "rehearse": rehearse, "policy": policy}
     body |= {"snapshot": snapshot}
     found = post_watched(client, cluster, "checks", body=body)
@@ -210,6 +211,7 @@ def upgrade(
     gate: Gate = None,
     window: Window = None,
     via: Via = None,
+    downtime: Downtime = False,
     by_hand: ByHand = False,
     host_command: HostCommand = None,
     reindex: Reindex = False,
@@ -227,7 +229,9 @@ def upgrade(
     session, client = session_of(context), client_of(context)
     if to is None:
         raise _no_target(client, cluster)
-    policy = policy_body(canary=canary, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
+    policy = policy_body(
+        canary=canary, gate=gate, window=window, by_hand=by_hand, host_command=host_command, downtime=downtime
+    )
     body: Document = {"image": to, "strategy": strategy, "batch_size": batch_size, "backup_check": backup_check}
     body |= {"via": via or [], "load_check": load_check, "rehearse": rehearse, "policy": policy, "reindex": reindex}
     if others or snapshot:

@@ -33,6 +33,10 @@ Window = Annotated[
 ByHand = Annotated[
     bool, typer.Option("--by-hand", help="Run the commands on the hosts yourself. Shardlift says which, and waits.")
 ]
+Downtime = Annotated[
+    bool,
+    typer.Option("--downtime", help="Stop all nodes together, for a cluster that cannot go on while one is away."),
+]
 HostCommand = Annotated[
     str | None,
     typer.Option(help="Program that works on the hosts of an adopted cluster; see `shardlift docs hosts`."),
@@ -55,6 +59,7 @@ def policy_body(
     window: Sequence[str] | None,
     by_hand: bool,
     host_command: str | None,
+    downtime: bool = False,
 ) -> dict[str, object]:
     """Return how a task goes from node to node, as the API wants it."""
     return {
@@ -63,6 +68,7 @@ def policy_body(
         "windows": windows_of(window),
         "by_hand": by_hand,
         "host_command": words_of(host_command or "", "--host-command"),
+        **({"downtime": True} if downtime else {}),  # an older server refuses the field
     }
 
 

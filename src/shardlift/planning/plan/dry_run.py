@@ -26,6 +26,7 @@ from shardlift.planning.allocation.chooser import Chooser
 from shardlift.planning.allocation.evacuation import Drained, bring_back, drain, take_down, wipe
 from shardlift.planning.allocation.state import Copy, Place, State, build_state
 from shardlift.planning.estimates.final_balancing import final_balancing
+from shardlift.planning.plan.downtime import downtime_forecast
 from shardlift.planning.plan.planner import draft_plan, plan_upgrade
 from shardlift.planning.plan.spare_nodes import spare_nodes
 from shardlift.planning.rules.availability import single_copies
@@ -49,8 +50,10 @@ def plan_and_forecast(rule_input: RuleInput) -> tuple[Plan | None, Forecast | No
     if len(rule_input.cluster.nodes) == 1 and any(finding.rule == "data_nodes_minimum" for finding in findings):
         return None, None, tuple(finding for finding in findings if finding.rule in ALONE)
     draft = plan or draft_plan(rule_input)
-    if not draft.batches:
+    if not draft.batches or not rule_input.waiting:
         return plan, None, findings
+    if draft.downtime:
+        return plan, downtime_forecast(rule_input, draft), findings
     dry_run = forecast(rule_input, draft)
     refused = {index.name for index in unfitting(rule_input)}
     if any(finding.rule == copies_can_return.__name__ for finding in findings):

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from shardlift.model import Finding, Node, NodePlan, NodeSeen, Plan, Severity, Strategy
 from shardlift.planning.plan.batches import make_batches
+from shardlift.planning.plan.downtime import downtime_plan
 from shardlift.planning.plan.spare_nodes import with_spares
 from shardlift.planning.plan.temporary_master import with_temporary_master
 from shardlift.planning.roles import holds_data
@@ -31,6 +32,8 @@ def plan_upgrade(rule_input: RuleInput) -> tuple[Plan | None, tuple[Finding, ...
 
 def draft_plan(rule_input: RuleInput) -> Plan:
     """Return the plan without asking whether it is allowed. The dry run needs it in any case."""
+    if rule_input.downtime:
+        return downtime_plan(rule_input)
     members = {member.name: member for member in rule_input.seen.nodes}
     batches = make_batches(rule_input)
     # A node that is repaired cannot be the canary: nobody would wait with a node missing.

@@ -8,6 +8,7 @@ from shardlift.model import Finding, IndexSeen, Strategy, TaskKind
 from shardlift.planning.advice.changes import change_indices
 from shardlift.planning.plan.votes import expected_electorate, moved_masters, temporary_master_problem
 from shardlift.planning.roles import expected_data, expected_masters
+from shardlift.planning.rules.downtime import downtime_offer, or_downtime
 from shardlift.planning.rules.leftovers import foreign_excludes
 from shardlift.planning.rules.placement import evacuation_room
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
@@ -122,8 +123,7 @@ def data_nodes_minimum(rule_input: RuleInput) -> Iterator[Finding]:
     """The cluster has enough data nodes: three for `drain`, two for `in_place` and `auto`, one for `surge`.
 
     A change of zones needs three, and restarts and replacements are exempt. While one of three nodes is empty, two
-    copies of a shard still have a node each. A cluster of one node needs downtime: take a snapshot, stop the engine,
-    install the release, and start it on the same data.
+    copies of a shard still have a node each. A cluster with one data node needs `--downtime`.
     """
     if rule_input.strategy is Strategy.SURGE:
         return  # the spare node joins first; copies_fit and the dry run check where the copies go
@@ -133,8 +133,7 @@ def data_nodes_minimum(rule_input: RuleInput) -> Iterator[Finding]:
         yield blocks(
             reason="a cluster of one node cannot be upgraded without a downtime",
             evidence=f"its only node is {some(names) or 'unknown'}",
-            remedy=f"take a snapshot, stop the engine, install {rule_input.image.reference} with the same settings and "
-            "data folder, and start it",
+            remedy=downtime_offer(rule_input),
         )
         return
     stays = rule_input.strategy.keeps_data and upgrades
@@ -144,7 +143,8 @@ def data_nodes_minimum(rule_input: RuleInput) -> Iterator[Finding]:
             reason=f"{'a rolling upgrade' if upgrades else 'a change of zones'} needs at least {least} data nodes",
             evidence=f"{len(names)} known: {some(names) or 'none'}",
             remedy=f"add {counted(least - len(names), 'data node')} first"
-            + (", or use --strategy in_place" if upgrades and len(names) == _DATA_NODES_MIN - 1 else ""),
+            + (", or use --strategy in_place" if upgrades and len(names) == _DATA_NODES_MIN - 1 else "")
+            + (or_downtime(rule_input) if len(names) == 1 else ""),
         )
 
 
@@ -153,8 +153,8 @@ def master_quorum(rule_input: RuleInput) -> Iterator[Finding]:
 
     That needs three master-eligible nodes, a majority of the voting configuration (on Elasticsearch 6.8,
     `discovery.zen.minimum_master_nodes`), and one remaining node that is not `voting_only`. With two, one node has the
-    only vote, and its stop halts the cluster; `surge` adds the third. The rule warns if dedicated masters of
-    Elasticsearch 6.8 change zones without a temporary master.
+    only vote, and its stop halts the cluster; `surge` adds the third, and `--downtime` stops all nodes together. The
+    rule warns if dedicated masters of Elasticsearch 6.8 change zones without a temporary master.
     """
     if rule_input.seen.elected is None:
         yield blocks(
@@ -171,7 +171,8 @@ def master_quorum(rule_input: RuleInput) -> Iterator[Finding]:
         yield blocks(
             reason=f"with fewer than {MASTERS_MIN} master-eligible nodes, the cluster can halt if one stops",
             evidence=f"master-eligible nodes: {some(sorted(masters)) or 'none'}",
-            remedy=f"add {counted(MASTERS_MIN - len(masters), 'master-eligible node')}, then try again",
+            remedy=f"add {counted(MASTERS_MIN - len(masters), 'master-eligible node')}, then try again"
+            + or_downtime(rule_input),
         )
         return
     problem = _election_problem(rule_input, masters)

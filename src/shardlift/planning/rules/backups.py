@@ -26,14 +26,22 @@ def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
     """
     if not rule_input.backup_check:
         return
-    seen, without = rule_input.seen, "send indices_backup_check false"
+    without = "send indices_backup_check false"
     if rule_input.kind is TaskKind.UPGRADING:  # the other commands lack that option
         without = "leave out --backup-check (in the CSS API: indices_backup_check false)"
+    if rule_input.downtime and rule_input.kind is TaskKind.UPGRADING and not rule_input.keeps:
+        without = snapshot_option(rule_input)  # `way_back_exists` needs one, too
+    yield from snapshot_needed(rule_input, without)
+
+
+def snapshot_needed(rule_input: RuleInput, without: str) -> Iterator[Finding]:
+    """Yield what keeps the snapshots from restoring every index. `without`: another way out, if there is one."""
+    seen = rule_input.seen
     if seen.snapshotted is None:
         yield blocks(
             reason="nobody knows whether the indices are in a snapshot",
             evidence="GET _snapshot/_all did not answer",
-            remedy=f"once GET _snapshot/_all answers this login, try again; or {without}",
+            remedy=f"once GET _snapshot/_all answers this login, try again{without and f'; or {without}'}",
         )
         return
     missing = sorted(index.name for index in seen.indices if index.name not in seen.snapshotted)
@@ -42,7 +50,7 @@ def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
             some(missing),
             reason=f"{counted(len(missing), 'index is', 'indices are')} in no successful snapshot",
             evidence=_why_missing(seen, missing),
-            remedy=f"{_take(rule_input)}, or {without}",
+            remedy=f"{_take(rule_input)}{without and f', or {without}'}",
             tag=FindingTag.SNAPSHOT_POSSIBLE if _has_own_repository(rule_input) else None,
         )
     stale = {
@@ -65,6 +73,11 @@ def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
                 evidence=one.problem,
                 remedy="repair its storage; if the engine has disabled it, register it anew",
             )
+
+
+def snapshot_option(rule_input: RuleInput) -> str:
+    """Return the remedy that Shardlift takes a snapshot before the upgrade. Empty if it cannot."""
+    return "add --snapshot, which takes one first" if _has_own_repository(rule_input) else ""
 
 
 def _why_missing(seen: Observation, missing: list[str]) -> str:

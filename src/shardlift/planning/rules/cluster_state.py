@@ -28,7 +28,7 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
     repairs, or `auto_expand_replicas` wants more copies than awareness allows. To wait for green could take forever
     then, and to accept any yellow could stop a last copy. No copy may be initializing, nor relocating before a task,
     unless the node itself is under repair. Red always blocks: the missing primary may be on the disk that a drained
-    node loses.
+    node loses. With `--downtime`, only red blocks.
     """
     health = rule_input.seen.health
     if health.status is Health.RED:
@@ -39,6 +39,8 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
             remedy="start the nodes that hold them, then try again; or, if their disks are lost, restore these indices "
             "from a snapshot, which deletes all that was written to them since",
         )
+        return
+    if rule_input.downtime:
         return
     moving = health.initializing or (health.relocating and rule_input.node is None)
     if moving and not rule_input.repairing:

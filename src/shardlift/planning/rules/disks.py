@@ -19,6 +19,7 @@ from shardlift.model import (
     watermark_low,
 )
 from shardlift.planning.allocation.limits import words
+from shardlift.planning.roles import expected_data
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.zones import held_settings
 from shardlift.text.readable import counted, size
@@ -161,9 +162,10 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
 
     Such a node takes no replicas, not even those that it had before its restart. After an evacuation the other nodes
     may be that full for a while. So before a stop they only warn, and the node itself blocks only if it keeps its data.
+    With `--downtime` the rule only warns, and exempts a single data node.
     """
     settings = rule_input.seen.settings
-    if not thresholds_enabled(settings):
+    if not thresholds_enabled(settings) or (rule_input.downtime and len(expected_data(rule_input)) == 1):
         return
     for node in rule_input.seen.nodes:
         if not node.holds_data or node.only_caches:
@@ -173,7 +175,7 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
         if free is not None and needed is not None and free > needed:
             continue
         returns = rule_input.node is None or (rule_input.node.name == node.name and rule_input.strategy.keeps_data)
-        report = blocks if returns else warns
+        report = blocks if returns and not rule_input.downtime else warns
         yield report(
             node.name,
             reason="the node takes no replicas: its disk is above the low watermark"

@@ -39,7 +39,7 @@ def target_differs(rule_input: RuleInput) -> Iterator[Finding]:
 
     Otherwise an empty task would look like a successful upgrade.
     """
-    if not rule_input.to_stop:
+    if not rule_input.waiting:
         yield blocks(
             reason="all nodes already run the target image",
             evidence=f"they run {release_name(rule_input.image.reference)}",
@@ -60,7 +60,7 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
             back = engine is rule_input.image.engine and rule_input.image.version < version
             yield blocks(
                 reason=f"{release_name(f'{engine}:{version}')} cannot go to {release_name(rule_input.image.reference)} "
-                "in one rolling upgrade",
+                f"in one {'upgrade' if rule_input.downtime else 'rolling upgrade'}",
                 evidence=reason,
                 remedy="choose a newer version (`shardlift image list`); to go back, restore an earlier snapshot "
                 "into a new cluster"

@@ -17,7 +17,7 @@ from shardlift.text.readable import some
 
 _ENABLE = "cluster.routing.allocation.enable"
 _INDEX_ENABLE = "index.routing.allocation.enable"
-_BLOCKS = ("cluster.blocks.read_only", "cluster.blocks.read_only_allow_delete")
+READ_ONLY = ("cluster.blocks.read_only", "cluster.blocks.read_only_allow_delete")
 _STORE_MODE = "cluster.remote_store.compatibility_mode"  # of OpenSearch
 _BOOTSTRAP = frozenset({"cluster.initial_master_nodes", "cluster.initial_cluster_manager_nodes"})
 _EXCLUDE = "cluster.routing.allocation.exclude."
@@ -130,7 +130,7 @@ def cluster_writable(rule_input: RuleInput) -> Iterator[Finding]:
     With a block, the engine refuses changes of settings. During the move, it accepts no node of a newer version.
     """
     settings = rule_input.seen.settings
-    for key in _BLOCKS:
+    for key in READ_ONLY:
         if settings.effective(key) == "true":
             # With a block, the engine accepts only a request that has exactly one setting.
             layers = [name for name in ("transient", "persistent") if key in settings.layer(name)]

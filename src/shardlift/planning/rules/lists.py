@@ -11,7 +11,9 @@ from shardlift.planning.rules import (
     backups,
     cluster_state,
     disks,
+    downtime,
     hosts,
+    kept_files,
     leftovers,
     next_start,
     order,
@@ -40,8 +42,19 @@ _READINESS: tuple[Rule, ...] = (
     products.graylog_supported,
 )
 
+# What can go wrong only if all nodes stop together.
+_DOWNTIME_ONLY: tuple[Rule, ...] = (
+    downtime.all_nodes_stop,
+    downtime.cluster_can_form,
+    downtime.no_transient_settings,
+    kept_files.way_back_exists,
+    kept_files.kept_files_fit,
+    downtime.downtime_needed,
+)
+
 # Asked of the whole cluster before a task exists.
 PLAN_RULES: tuple[Rule, ...] = (
+    kept_files.upgrade_finalized,
     hosts.target_differs,
     hosts.version_hop_allowed,
     hosts.index_compatible,
@@ -86,6 +99,7 @@ PLAN_RULES: tuple[Rule, ...] = (
     placement.searchable_snapshots,
     *_READINESS,
     readiness.certificates_valid,
+    *_DOWNTIME_ONLY,
 )
 
 # Those of them that say nothing until the hosts are prepared. The plan does not depend on them.
@@ -98,13 +112,50 @@ HOST_RULES: tuple[Rule, ...] = (
 
 # What only an upgrade asks: the others go to no other version, and their nodes come back with the same engine.
 _UPGRADES_ONLY = frozenset(
-    {hosts.target_differs, hosts.version_hop_allowed, hosts.hosts_ready, hosts.target_starts, *_READINESS}
+    {
+        hosts.target_differs,
+        hosts.version_hop_allowed,
+        hosts.hosts_ready,
+        hosts.target_starts,
+        kept_files.way_back_exists,
+        kept_files.kept_files_fit,
+        *_READINESS,
+    }
 )
-# What still matters if a cluster of one node is upgraded with a downtime.
+# What matters only while the other nodes go on, or while copies move. A task with a downtime asks all other rules.
+_ROLLING_ONLY = frozenset(
+    {
+        availability.nodes_present,
+        availability.members_known,
+        availability.canary_name_clear,
+        availability.data_nodes_minimum,
+        availability.master_quorum,
+        availability.last_started_copy,
+        availability.writes_go_on,
+        order.unavailable_budget,
+        order.tier_order,
+        order.one_master_at_a_time,
+        order.last_old_master,
+        order.no_shared_shards,
+        order.tier_stays,
+        returning.copies_can_return,
+        placement.copies_fit,
+        placement.closed_indices_replicated,
+        placement.zones_present,
+        placement.shard_limit_room,
+        placement.dangling_indices,
+        zones.zone_ceiling,
+        disks.disk_room,
+        disks.empty_disk_room,
+        disks.dead_node_is_down,
+    }
+)
+# What the refusal of a rolling upgrade of one node names: the rest would only repeat that the node is alone.
 ALONE = frozenset(
     rule.__name__
     for rule in (
         *_UPGRADES_ONLY,
+        kept_files.upgrade_finalized,
         availability.data_nodes_minimum,
         hosts.index_compatible,
         hosts.java_available,
@@ -149,21 +200,25 @@ NODE_RULES: tuple[Rule, ...] = (
     leftovers.voting_exclusions_clean,
     cluster_state.no_running_snapshot,
     cluster_state.no_running_work,
+    downtime.all_nodes_stop,
 )
 
 
 def check_plan(rule_input: RuleInput) -> tuple[Finding, ...]:
     """Return all findings about the whole plan, in the order of the rules."""
     assert rule_input.node is None, "the question is about the whole cluster"
-    return _ask(tuple(rule for rule in PLAN_RULES if _asked(rule, rule_input.kind)), rule_input)
+    return _ask(PLAN_RULES, rule_input)
 
 
 def check_hosts(rule_input: RuleInput) -> tuple[Finding, ...]:
     """Return all findings about prepared hosts."""
-    return _ask(tuple(rule for rule in HOST_RULES if _asked(rule, rule_input.kind)), rule_input)
+    return _ask(HOST_RULES, rule_input)
 
 
-def _asked(rule: Rule, kind: TaskKind) -> bool:
+def _asked(rule: Rule, rule_input: RuleInput) -> bool:
+    kind = rule_input.kind
+    if rule in (_ROLLING_ONLY if rule_input.downtime else _DOWNTIME_ONLY):
+        return False
     if rule is availability.data_nodes_minimum:
         return kind in _THREE_NODES
     return kind is TaskKind.UPGRADING or rule not in _UPGRADES_ONLY
@@ -186,14 +241,16 @@ def rules_held(rule_input: RuleInput, findings: Iterable[Finding]) -> tuple[str,
         disks.dead_node_is_down: rule_input.unsaved,
         disks.empty_disk_room: rule_input.unsaved or rule_input.new_hosts,
         zones.zone_ceiling: rule_input.to_zones,
+        downtime.cluster_can_form: ready,
+        kept_files.kept_files_fit: rule_input.keeps,
     }
-    rules = (rule for rule in (*PLAN_RULES, *BATCH_RULES) if _asked(rule, rule_input.kind) and judges.get(rule, True))
+    rules = (rule for rule in (*PLAN_RULES, *BATCH_RULES) if _asked(rule, rule_input) and judges.get(rule, True))
     names = {rule.__name__ for rule in rules} - {finding.rule for finding in findings}
-    return tuple(sorted(names & ALONE if len(rule_input.cluster.nodes) == 1 else names))
+    return tuple(sorted(names & ALONE if len(rule_input.cluster.nodes) == 1 and not rule_input.downtime else names))
 
 
 def check_node(rule_input: RuleInput) -> tuple[Finding, ...]:
-    """Return all findings about stopping `rule_input.node` now, in the order of the rules."""
+    """Return all findings about stopping `rule_input.node` now, or with a downtime all nodes."""
     assert rule_input.node is not None, "the question is about one node"
     return _ask(NODE_RULES, rule_input)
 
@@ -210,5 +267,6 @@ def _ask(rules: tuple[Rule, ...], rule_input: RuleInput) -> tuple[Finding, ...]:
     return tuple(
         replace(finding, rule=rule.__name__, subject=finding.subject or rule_input.cluster.name)
         for rule in rules
+        if _asked(rule, rule_input)
         for finding in rule(rule_input)
     )

@@ -45,6 +45,10 @@ class RuleInput:
     their disks, and Shardlift neither translates configuration files nor chooses a Java. `hosts`: what the host of each
     node reports, by the node's name; empty if Shardlift cannot ask there. `new_hosts`: the host to which a node moves.
     `reboots`: each host reboots while its node is stopped. `hosts_later`: Shardlift asks the hosts after these rules.
+
+    `downtime`: all nodes stop together, whichever `node` the question is about. `keep_problems`: why a node's host
+    cannot keep what the old version needs; None if no host keeps anything. `snapshot_first`: Shardlift takes a snapshot
+    before the task. `node_s`: how long a node was away in the cluster's last task; None if unknown.
     """
 
     seen: Observation
@@ -74,6 +78,16 @@ class RuleInput:
     node_plan: NodePlan | None = None
     holds_replicas: bool = False
     hosts_later: bool = False
+    downtime: bool = False
+    keep_problems: Mapping[str, str] | None = None
+    snapshot_first: bool = False
+    node_s: float | None = None
+
+    @property
+    def keeps(self) -> bool:
+        """Whether the hosts keep all that the old version needs, so that the upgrade can be rolled back."""
+        able = self.downtime and self.kind is TaskKind.UPGRADING and self.keep_problems == {}
+        return able and len({node.image_id for node in self.cluster.nodes}) == 1
 
     @property
     def translates(self) -> bool:
@@ -94,7 +108,9 @@ class RuleInput:
 
     @property
     def to_stop(self) -> tuple[Node, ...]:
-        """The nodes that are to stop: `node`, or all nodes that do not run the image yet."""
+        """The nodes that are to stop: `node`, or all nodes that do not run the image yet. With a downtime, all."""
+        if self.downtime:
+            return self.cluster.nodes
         return self.waiting if self.node is None else (self.node,)
 
     @property

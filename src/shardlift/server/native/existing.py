@@ -72,6 +72,7 @@ class ExistingBody(AccessBody):
     strategy: Strategy = Field(default=Strategy.AUTO, description="Upgrade strategy")
     batch_size: int = Field(default=1, ge=1, le=1000, description="Nodes that are upgraded at the same time")
     backup_check: bool = Field(default=False, description="Refuse unless every index is in a successful snapshot")
+    downtime: bool = Field(default=False, description="All nodes stop together")
 
 
 class ExistingAnswer(CheckAnswer):
@@ -208,6 +209,7 @@ async def check_existing_cluster(caller: SignedIn) -> ExistingAnswer:
         strategy=body.strategy,
         batch_size=body.batch_size,
         backup_check=body.backup_check,
+        downtime=body.downtime,
     )
     report = report if body.image else replace(report, check=report.check.unless_up_to_date())
     return with_verdict(ExistingAnswer.about(report), existing_verdict(report, named=bool(body.image)))

@@ -16,10 +16,11 @@ Asked = TypeVar("Asked", UpgradeRequest, MigrateRequest, ReplaceRequest, Restart
 
 def with_policy(found: Located, request: Asked, body: PolicyBody, *, canary: bool = False) -> Asked:
     """Return the request with the policy of its body. `canary`: what counts if the body does not say."""
-    policy = replace(request.policy, by_hand=body.by_hand, host_command=body.host_command)
+    policy = replace(request.policy, by_hand=body.by_hand, host_command=body.host_command, downtime=body.downtime)
     # The 403 of the service comes before the 400 for a gate or a window.
     permit_values(found.service.spare_hosts, found.cluster, replace(request, policy=policy))
-    read = policy_of(canary if body.canary is None else body.canary, given_gates(body.gates), body.windows)
+    canary = canary and not body.downtime if body.canary is None else body.canary
+    read = policy_of(canary, given_gates(body.gates), body.windows)
     return replace(request, policy=replace(policy, canary=read.canary, gates=read.gates, windows=read.windows))
 
 

@@ -143,6 +143,9 @@ class PolicyBody(BaseModel):
         max_length=50,
         description="Program and arguments that work on the hosts instead; only for the owner of the home",
     )
+    downtime: Truth = Field(
+        default=False, description="All nodes stop together, without a canary; only for an upgrade or a restart"
+    )
 
 
 class PolicyChangeBody(BaseModel):
@@ -465,6 +468,11 @@ class PlanDocument(Document):
     strategy: str = Field(description="The strategy")
     image_id: str = Field(description="Image to go to")
     batches: list[list[PlannedNode]] = Field(description="Batches, in order")
+    downtime: bool = Field(default=False, description="Whether all nodes stop together")
+    downtime_s: float | None = Field(default=None, description="For how long, as an estimate; null without a downtime")
+    keeps: str | None = Field(
+        default=None, description="The image to which a rollback can return; null if the hosts keep nothing"
+    )
 
 
 class InflowDocument(Document):
@@ -543,7 +551,7 @@ class FileChangeDocument(Document):
 
 
 class LastSnapshotsDocument(Document):
-    """What the cluster could be restored from. An upgrade cannot be undone in another way."""
+    """What the cluster could be restored from, once neither a rejection nor a rollback undoes an upgrade."""
 
     indices: int = Field(description="How many indices the cluster has")
     missing: list[str] | None = Field(description="Those without a complete snapshot; null if nobody knows")
@@ -589,6 +597,7 @@ class PolicyDocument(Document):
     host_command: list[str] = Field(description="Program and arguments that work on the hosts; none for no program")
     script: str = Field(default="", description="What each host runs while its node is away; empty for nothing")
     reboot: bool = Field(default=False, description="Whether each host reboots while its node is away")
+    downtime: bool = Field(default=False, description="Whether all nodes stop together")
 
 
 class StepDocument(Document):

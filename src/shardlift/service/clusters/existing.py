@@ -18,9 +18,11 @@ from shardlift.model import (
     Node,
     NodeSeen,
     Observation,
+    Policy,
     Strategy,
     size_bytes,
 )
+from shardlift.model.requests import require_fitting
 from shardlift.planning.allocation.limits import zone_attribute
 from shardlift.planning.estimates.first_estimate import guess_s
 from shardlift.planning.estimates.new_indices import new_indices_findings
@@ -59,6 +61,7 @@ async def check_existing(
     strategy: Strategy,
     batch_size: int = 1,
     backup_check: bool = False,
+    downtime: bool = False,
 ) -> ExistingReport:
     """Read the whole cluster once, ask every rule, and plan its upgrade. Raises UsageError or EngineError.
 
@@ -66,6 +69,7 @@ async def check_existing(
     """
     from shardlift.engine.rest import enter  # noqa: PLC0415  (slow to import, and most commands do not need it)
 
+    require_fitting(Policy(downtime=downtime), strategy, batch_size)
     engine, name = await enter(access)
     async with engine:
         seen = await observe(engine, SystemClock(), readiness=True)
@@ -78,7 +82,8 @@ async def check_existing(
         seen=seen,
         cluster=cluster_of(name, seen.nodes, zone_attribute(seen.settings, seen.nodes), seen.at, image_of),
         image=image,
-        strategy=strategy,
+        strategy=Strategy.IN_PLACE if downtime else strategy,
+        downtime=downtime,
         batch_size=batch_size,
         backup_check=backup_check,
         operated=True,

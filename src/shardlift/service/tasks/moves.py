@@ -43,6 +43,9 @@ def intent_of(cluster: Cluster, request: Move, spare_hosts: Mapping[str, str] | 
 
     `spare_hosts`: the zone of each host to which nodes of this cluster may move, None if they stay where they are.
     """
+    if request.policy.downtime and not isinstance(request, RestartRequest):
+        reason = "only an upgrade and a restart can have a downtime"
+        raise UsageError(reason, field="downtime", value="true", remedy="leave it out")
     if isinstance(request, MigrateRequest):
         intent = _migration(cluster, request)
         if spare_hosts is not None:
@@ -179,6 +182,13 @@ def _restart(cluster: Cluster, request: RestartRequest) -> Intent:
             remedy=f"its nodes are of the types {some(sorted({node.instance_type for node in cluster.nodes}))}"
             if request.by == "role"
             else "name nodes or zones, joined by commas",
+        )
+    if request.policy.downtime and len(names) < len(cluster.nodes):
+        raise UsageError(
+            f"with a downtime all nodes stop together, but this chooses {len(names)} of {len(cluster.nodes)}",
+            field="value",
+            value=request.value,
+            remedy="choose no nodes, or leave out --downtime",
         )
     return Intent(kind=TaskKind.REBOOTING, strategy=Strategy.IN_PLACE, chosen=names, policy=request.policy)
 

@@ -24,6 +24,7 @@ from shardlift.store.store import Store, require_free
 from shardlift.system.clock import Clock
 from shardlift.work.admission import Admission, Patience
 from shardlift.work.checking.check import check_intent
+from shardlift.work.checking.earlier_tasks import with_usual_time
 from shardlift.work.checking.reports import CheckReport
 
 _log = structlog.get_logger(__name__)
@@ -63,6 +64,7 @@ class NodeWork:
             request = replace(request, policy=replace(request.policy, by_hand=True))
         intent = moves.intent_of(cluster, request, self._spare_hosts(cluster))
         await self._require_possible(cluster, intent)
+        intent = await with_usual_time(self._store, cluster, intent)
         report = await check_intent(self._backend, self._clock, cluster, self._image_of(cluster, intent), intent)
         return replace(report, findings=(*new_zones, *report.findings))
 

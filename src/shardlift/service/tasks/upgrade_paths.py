@@ -34,6 +34,7 @@ from shardlift.store.store import Store, require_free
 from shardlift.system.clock import Clock
 from shardlift.work.admission import Admission
 from shardlift.work.checking.check import check_rules
+from shardlift.work.checking.earlier_tasks import with_usual_time
 from shardlift.work.checking.reports import CheckReport, HopReport, UpgradePathReport
 from shardlift.work.checking.threads import in_thread_if_large
 from shardlift.work.snapshots import Snapshots
@@ -94,16 +95,14 @@ class UpgradePaths:
 
         `snapshot`: Shardlift would take one first.
         """
-        if snapshot:
-            report = await self.plan(cluster, replace(request, backup_check=False), via)
-            first = replace(report.hops[0], check=await self.after_snapshot(cluster, report.hops[0].check))
-            return replace(report, hops=(first, *report.hops[1:]))
         permit_check(self._backend, cluster)
         permit_policy(request.policy)
         images = self.way(cluster, request, via)
         require_free(cluster)
         intent = replace(upgrade_intent(cluster, request), rehearse=False)  # each hop has its own, when it begins
+        intent = await with_usual_time(self._store, cluster, replace(intent, snapshot_first=snapshot))
         check, rule_input = await check_rules(self._backend, self._clock, cluster, images[0], intent)
+        check = await self.after_snapshot(cluster, check) if snapshot else check
         planned = plan_hops((cluster.engine, cluster.version), images, rule_input.seen.indices)
         hops = [HopReport(planned[0], check, await self._download_bytes(cluster, images[0]))]
         known = {_identity(finding) for finding in check.findings}

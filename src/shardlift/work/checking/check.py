@@ -10,7 +10,7 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, RefusedError
 from shardlift.execution.backend import Backend
 from shardlift.execution.preparation import host_reports
-from shardlift.hosts.protocol import Hosts, Provisioner
+from shardlift.hosts.protocol import Hosts, Keeper, Provisioner
 from shardlift.model import (
     Cluster,
     Finding,
@@ -116,12 +116,21 @@ async def _planned(
             hosts=await host_reports(hosts, cluster, image, intent) if reports is None else reports,
             hosts_later=reports == {} and hosts.inspects and not intent.policy.operated,
         )
+        rule_input = replace(rule_input, keep_problems=await _keep_problems(hosts, rule_input, intent))
         plan, forecast, findings = await in_thread_if_large(seen, plan_and_forecast, rule_input)
         if plan is not None:
             plan = replace(plan, zones=intent.zones)
         if plan is not None and forecast is not None:
             findings += await _refused_moves(engine, rule_input, forecast)
     return rule_input, plan, forecast, findings
+
+
+async def _keep_problems(hosts: Hosts, rule_input: RuleInput, intent: Intent) -> Mapping[str, str] | None:
+    """Return `RuleInput.keep_problems`. Hosts that Shardlift asks later have none so far."""
+    wanted = intent.policy.downtime and intent.kind is TaskKind.UPGRADING and not intent.policy.operated
+    if not (wanted and isinstance(hosts, Keeper)):
+        return None
+    return {} if rule_input.hosts_later else dict(await hosts.keep_problems(rule_input.cluster.nodes))
 
 
 def _file_changes(diffs: Mapping[str, tuple[str, ...]]) -> tuple[FileChange, ...]:
@@ -149,7 +158,7 @@ async def _rule_input(seen: Observation, driver: Hosts, cluster: Cluster, image:
         strategy=intent.strategy,
         image_plugins=await driver.image_plugins(image),
         java_problem=await driver.java_problem(image),
-        backup_check=intent.backup_check,
+        backup_check=intent.backup_check and not intent.snapshot_first,
         load_check=intent.load_check,
         canary=intent.policy.canary,
         kind=intent.kind,
@@ -160,6 +169,9 @@ async def _rule_input(seen: Observation, driver: Hosts, cluster: Cluster, image:
         batch_size=intent.batch_size,
         operated=intent.policy.operated or not isinstance(driver, Provisioner),
         reboots=intent.policy.reboot,
+        downtime=intent.policy.downtime,
+        snapshot_first=intent.snapshot_first,
+        node_s=intent.node_s,
     )
 
 

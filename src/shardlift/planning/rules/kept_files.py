@@ -1,0 +1,116 @@
+"""Rules about the files that hosts keep after an upgrade with a downtime, so that all nodes can return."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from shardlift.model import Finding, NodeSeen, TaskKind, free_at_low, thresholds_enabled
+from shardlift.model.disk import free_at_flood_stage, free_at_high
+from shardlift.planning.rules.backups import snapshot_needed, snapshot_option
+from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.text.printed import command
+from shardlift.text.readable import release_name, size, some
+
+_REFUSED = {
+    TaskKind.UPGRADING: "another upgrade",
+    TaskKind.REPLACING: "a replacement",
+    TaskKind.AZ_MIGRATION: "a change of zones",
+}
+
+
+def upgrade_finalized(rule_input: RuleInput) -> Iterator[Finding]:
+    """The hosts keep no files for the rollback of an earlier upgrade.
+
+    A rollback needs the same nodes with the same disks. So another upgrade, a replacement and a change of zones wait
+    for `shardlift task finalize` or `shardlift task rollback`. A restart is allowed.
+    """
+    cluster = rule_input.cluster
+    if cluster.kept is None or rule_input.kind not in _REFUSED:
+        return
+    finalize = command("shardlift task finalize {}", cluster.name)
+    rollback = command("shardlift task rollback {}", cluster.name)
+    yield blocks(
+        reason=f"the last upgrade can still be rolled back, and {_REFUSED[rule_input.kind]} would end that",
+        evidence=f"the hosts keep the files of {release_name(cluster.kept.release)} "
+        f"from {cluster.kept.since:%Y-%m-%d %H:%M} UTC",
+        remedy=f"keep the new version with `{finalize}`, which frees those files; or return with `{rollback}`, which "
+        "deletes all that was written since",
+    )
+
+
+def way_back_exists(rule_input: RuleInput) -> Iterator[Finding]:
+    """An upgrade with `--downtime` keeps what the old version needs, or every index is in a snapshot.
+
+    All nodes change at once, so no old node is left if the new version fails. Nothing is kept if you or your program
+    work on the hosts, if the nodes run different images, if a file system has no hard links, or if a host cannot get
+    the old package. The rule then warns that there is no rollback, and blocks until each index is in a snapshot.
+    `--snapshot` takes one first.
+    """
+    if rule_input.keeps or not rule_input.waiting:
+        return
+    for subject, cause, remedy in _obstacles(rule_input):
+        yield warns(
+            subject,
+            reason="there is no way back to the old version but a snapshot, because its files cannot be kept",
+            evidence=cause,
+            remedy=remedy,
+        )
+    if not (rule_input.snapshot_first or rule_input.backup_check):  # `indices_backed_up` says the same
+        yield from snapshot_needed(rule_input, snapshot_option(rule_input))
+
+
+def _obstacles(rule_input: RuleInput) -> Iterator[tuple[str, str, str]]:
+    """Yield why nothing is kept: the nodes, the cause, and the remedy."""
+    accept = "accept that only a restore into a new cluster undoes this upgrade"
+    if rule_input.keep_problems is None:
+        yield (
+            "",
+            "Shardlift keeps them only if it works on the hosts itself",
+            f"let it work there over SSH, or {accept}",
+        )
+    elif not rule_input.keep_problems:
+        yield "", "the nodes run different images, so there is no one old version", accept
+    nodes: dict[str, list[str]] = {}
+    for name, problem in (rule_input.keep_problems or {}).items():
+        nodes.setdefault(problem, []).append(name)
+    for problem, names in nodes.items():
+        yield some(names), problem, f"remove this cause, or {accept}"
+
+
+def kept_files_fit(rule_input: RuleInput) -> Iterator[Finding]:
+    """An upgrade with `--downtime` has room for the kept files, below the disk watermarks.
+
+    They take no space at first. But the engine's merges and deletions free none until `shardlift task finalize`, so a
+    node can need the size of its data once more. The rule warns if that would pass a watermark. It blocks if it would
+    pass the flood stage, which stops writes, and the disk is above the high watermark already.
+    """
+    for node in rule_input.seen.nodes if rule_input.keeps else ():
+        data = sum(copy.size_bytes or 0 for copy in rule_input.seen.copies_on(node.name))
+        if data and not node.only_caches and (finding := _room(rule_input, node, data)):
+            yield finding
+
+
+def _room(rule_input: RuleInput, node: NodeSeen, data: int) -> Finding | None:
+    settings, free, total = rule_input.seen.settings, node.disk_available_bytes, node.disk_total_bytes
+    soon = f"watch the disk, and run `{command('shardlift task finalize {}', rule_input.cluster.name)}` soon"
+    if free is None or total is None:
+        reason = "nobody knows whether the disk has room for the kept files"
+        return warns(node.name, reason=reason, evidence=f"they can grow to {size(data)}", remedy=soon)
+    marks = (free_at_flood_stage, free_at_high, free_at_low)
+    flood, high, low = ((mark(settings, total) or 0) if thresholds_enabled(settings) else 0 for mark in marks)
+    evidence = f"they can grow to {size(data)}, and {size(free)} of {size(total)} are free"
+    if free - data > max(flood, high, low):
+        return None
+    if free - data > flood:
+        reason = "the kept files can take the disk above a watermark, where the node takes no more shard copies"
+    elif free > high:
+        reason = "the kept files can fill the disk until the engine refuses writes"
+    else:
+        return blocks(
+            node.name,
+            reason="the disk is above the high watermark, and with the kept files the engine would soon refuse writes",
+            evidence=evidence,
+            remedy="enlarge the disk; or, if it is large enough, raise the watermarks; or delete indices that nobody "
+            "needs",
+        )
+    return warns(node.name, reason=reason, evidence=evidence, remedy=f"{soon}; or enlarge the disk first")
