@@ -10,7 +10,7 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import ShardliftError
 from shardlift.execution.load_balancer import ClusterLoadBalancer
 from shardlift.execution.undo_log import UndoLog
-from shardlift.hosts.protocol import Driver, Hosts, Machines, Provisioner, able
+from shardlift.hosts.protocol import Driver, Hosts, Keeper, Machines, Provisioner, able
 from shardlift.model import (
     Cluster,
     Finding,
@@ -171,6 +171,10 @@ class StepContext:
         return able(self.hosts, Provisioner, "add nodes")
 
     @property
+    def keeper(self) -> Keeper:
+        return able(self.hosts, Keeper, "keep files")
+
+    @property
     def zone(self) -> str:
         """Return the zone of the node after the upgrade."""
         return self.plan.to_zone or self.node.zone
@@ -225,3 +229,16 @@ class StepContext:
             await self.clock.sleep(min(pause_s, left_s))
             pause_s = min(pause_s * 1.5, pause_last_s)
             left_s = timeout_s - (self.clock.elapsed_s() - start_s)
+
+
+Step = Callable[[StepContext], Awaitable[Outcome]]
+Steps = Mapping[SubStep, Step]
+
+
+def not_needed(why: str) -> Step:
+    """Return a sub-step that has nothing to do in this kind of task."""
+
+    async def skip(_ctx: StepContext) -> Outcome:
+        return Outcome(f"Not needed: {why}.")
+
+    return skip

@@ -9,6 +9,7 @@ that holds the cluster lease (invariant 2).
 from __future__ import annotations
 
 import asyncio
+from collections import ChainMap
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -23,11 +24,16 @@ from shardlift.execution.context import (
     AbortedError,
     ClusterContext,
     Outcome,
+    Step,
     StepContext,
     StepFailedError,
     SuspendedError,
     failure_report,
 )
+from shardlift.execution.downtime.after_failure import after_failure
+from shardlift.execution.downtime.rollback import RollbackSteps, rollback_of
+from shardlift.execution.downtime.state import Downtime
+from shardlift.execution.downtime.steps import DowntimeSteps
 from shardlift.execution.gates import NextNode
 from shardlift.execution.host_work.by_program import program_in
 from shardlift.execution.last_step import LastStep, is_last, rows_of
@@ -74,7 +80,7 @@ _ENGINE_ATTEMPTS, _ENGINE_PAUSE_FIRST_S = 5, 0.5
 _LONG_S = 600.0  # after so much work, an error has nothing to do with the one before
 _COUNT_S = 300.0  # a copy can take hours, and only its bytes show that it has not stalled
 
-STEPS: Mapping[SubStep, Callable[[StepContext], Awaitable[Outcome]]] = {
+STEPS: dict[SubStep, Step] = {
     SubStep.DATA_MIGRATION: data_migration,
     SubStep.SAFETY_CHECK: safety_check,
     SubStep.MASTER_HANDOVER: master_handover,
@@ -124,6 +130,13 @@ def _ignore(_event: Event) -> None:
     return None
 
 
+def _own_steps(downtime: Downtime | None) -> dict[SubStep, Step]:
+    """Return the sub-steps that differ from `STEPS` in this task."""
+    if downtime is None:
+        return {}
+    return dict((RollbackSteps if downtime.rolls_back else DowntimeSteps)(downtime).steps)
+
+
 class Executor:
     """Runs one task to its end. It stops earlier if it loses its cluster lease or the database, or if it is cancelled.
 
@@ -145,6 +158,8 @@ class Executor:
         self._undo_log = UndoLog(context.journal, context.engine, task.id)
         self._last = LastStep.of(context.journal, task)
         self._rows = rows_of(task)
+        self._downtime = Downtime(context, task, self._rows) if task.plan.downtime else None
+        self._steps = ChainMap(_own_steps(self._downtime), STEPS)
         self._resume_state = ResumeState(
             task.id,
             context.cluster,
@@ -225,7 +240,7 @@ class Executor:
 
     async def _wait_for_gates(self, batch: tuple[NodePlan, ...]) -> None:
         """Wait until the batch may begin. A batch that has begun never waits here."""
-        if not self._resume_state.untouched(batch):
+        if not self._resume_state.untouched(batch) or self._task.kind is TaskKind.ROLLING_BACK:
             return
         context, node = self._context, batch[0]
         interval_s = context.settings.gate_interval_s
@@ -241,13 +256,14 @@ class Executor:
         """Prepare what the whole task needs."""
         if all(row.status is StepStatus.SUCCESS for row in self._rows.values()):
             return
-        await self._retry(self._hold)
+        if self._downtime is None:  # in a downtime, no copy moves
+            await self._retry(self._hold)
         if self._task.policy.operated:  # who works on the hosts also brings the release there
             return
         hosts = self._context.hosts
         if hosts.inspects:
             await self._undo_log.begin_on_hosts()
-        if self._task.kind is not TaskKind.REBOOTING:
+        if self._task.kind not in {TaskKind.REBOOTING, TaskKind.ROLLING_BACK}:
             await hosts.prepare(self._context.image)
         # Once a node has begun, it may be down. Sub-step 5 of each node brings its new host up to date.
         if all(row.status is StepStatus.WAITING for row in self._rows.values()):
@@ -308,12 +324,17 @@ class Executor:
         So no node stops before every node may stop, and all boot at the same time. Nodes that are already down, after a
         crash or a failure, come back before the others go on.
         """
-        groups = await self._before_steps(lambda: self._retry(lambda: self._resume_state.groups(batch)))
-        for number, group in enumerate(groups):
+        for number, group in enumerate(await self._before_steps(lambda: self._retry(lambda: self._groups(batch)))):
             self._resuming = self._resuming or number > 0
             await self._run_steps(group)
         for plan in batch:
             await self._context.journal.node_switched(plan.node_id, self._context.image.id, plan.to_zone)
+
+    async def _groups(self, batch: tuple[NodePlan, ...]) -> tuple[tuple[NodePlan, ...], ...]:
+        if self._downtime is None:
+            return await self._resume_state.groups(batch)
+        await self._downtime.resume()
+        return (batch,)
 
     async def _run_steps(self, group: tuple[NodePlan, ...]) -> None:
         self._at_work = [plan.name for plan in group]
@@ -325,17 +346,18 @@ class Executor:
             if may_abort and (await self._context.journal.control(self._task.id)).aborting:
                 raise AbortedError("an operator aborted the task")
             resuming, self._resuming = self._resuming, False
-            if step in AT_ONCE and len(todo) > 1:
-                await self._run_at_once(todo, step, resuming=resuming)
-            else:
-                for plan in todo:
-                    await self._run_step(plan, step, resuming=resuming)
+            usual = [todo] if step in AT_ONCE else [[plan] for plan in todo]
+            for wave in usual if self._downtime is None else self._downtime.waves(step, todo):
+                await self._run_at_once(wave, step, resuming=resuming)
             if self._relocated:
                 raise RelocatedError
         self._at_work = []
 
     async def _run_at_once(self, todo: list[NodePlan], step: SubStep, *, resuming: bool) -> None:
         """Run the sub-step on all nodes, and wait for all of them even if one fails. So no effect is left running."""
+        if len(todo) == 1:
+            await self._run_step(todo[0], step, resuming=resuming)
+            return
         ends = await asyncio.gather(
             *(self._run_step(plan, step, resuming=resuming) for plan in todo), return_exceptions=True
         )
@@ -350,6 +372,8 @@ class Executor:
         An earlier run may have stopped the process and crashed before it could say so. A half-upgraded node that
         someone has started is finished, too.
         """
+        if self._downtime is not None:
+            return await self._downtime.may_abort_before(step)
         if step > SubStep.NODE_SHUTDOWN or any(self._resume_state.change_begun(plan.name) for plan in plans):
             return False
         return step < SubStep.NODE_SHUTDOWN or all([await self._resume_state.runs(plan.name) for plan in plans])
@@ -358,14 +382,17 @@ class Executor:
         context, task_id = self._context, self._task.id
         ctx = self._step_context(plan, step)
         await context.journal.begin_step(task_id, plan.name, step, context.clock.now(), kept=ctx.other_program)
-        self._rows[plan.name, step] = replace(self._rows[plan.name, step], status=StepStatus.RUNNING)
+        row = self._rows[plan.name, step]
+        begin = row.begin if self._downtime is None or row.status is StepStatus.RUNNING else context.clock.now()
+        self._rows[plan.name, step] = replace(row, status=StepStatus.RUNNING, begin=begin)
         try:
             self._observer(Event("begun", plan.name, step))
-            if resuming:
-                await self._repeat_checks(ctx, step)
-            outcome = await self._retry(lambda: self._resume_state.nothing_to_protect(plan.name, step))
-            if outcome is None:
-                outcome = await self._retry(lambda: STEPS[step](ctx))
+            outcome = None
+            if self._downtime is None:  # its sub-steps know themselves what to repeat or leave out
+                if resuming:
+                    await self._repeat_checks(ctx, step)
+                outcome = await self._retry(lambda: self._resume_state.nothing_to_protect(plan.name, step))
+            outcome = outcome or await self._retry(lambda: self._steps[step](ctx))
         except (FencedError, StoreError, AbortedError, SuspendedError):
             raise
         except ShardliftError as error:
@@ -387,7 +414,10 @@ class Executor:
 
     async def _is_unreachable(self, error: ShardliftError) -> bool:
         """Whether to try later instead of failing: a host reboots, or this process cannot reach it or the cluster."""
-        if isinstance(error, StepFailedError):  # some sub-steps wait for a silent cluster, and then fail
+        silenced = self._downtime is not None and (
+            self._downtime.rolls_back or self._downtime.begun(SubStep.NODE_SHUTDOWN) is not None
+        )
+        if isinstance(error, StepFailedError) and not silenced:  # it may have waited for a silent cluster
             try:
                 await self._context.engine.nodes()
             except EngineError as silence:
@@ -414,12 +444,12 @@ class Executor:
         alone = not ctx.also_away
         if alone:  # if someone has started the node again, its replicas cannot return while this setting holds
             await self._retry(lambda: self._undo_log.restore(key=ALLOCATION_ENABLE))
-        await self._retry(lambda: STEPS[SubStep.SAFETY_CHECK](ctx))
+        await self._retry(lambda: self._steps[SubStep.SAFETY_CHECK](ctx))
         if alone and step > SubStep.ALLOCATION_HOLD:
-            await self._retry(lambda: STEPS[SubStep.ALLOCATION_HOLD](ctx))
+            await self._retry(lambda: self._steps[SubStep.ALLOCATION_HOLD](ctx))
         if step > SubStep.TRAFFIC_REMOVAL:
             # The load balancer may have restarted since, and forgotten what Shardlift changed.
-            await self._retry(lambda: STEPS[SubStep.TRAFFIC_REMOVAL](ctx))
+            await self._retry(lambda: self._steps[SubStep.TRAFFIC_REMOVAL](ctx))
 
     async def _journal_success(self, node: str, step: SubStep, outcome: Outcome) -> None:
         if is_last(self._rows, node, step):
@@ -433,7 +463,7 @@ class Executor:
     ) -> None:
         desc, evidence = failure_report(error, more)
         _log.warning("sub-step failed", task=self._task.id, node=node, step=step.title, error=error.message)
-        outcome = Outcome(f"{desc}{self._resume_state.remedy(node, step)}", evidence)
+        outcome = Outcome(f"{desc}{'' if self._downtime else self._resume_state.remedy(node, step)}", evidence)
         await self._end_step(node, step, StepStatus.FAILED, outcome)
 
     async def _end_step(self, node: str, step: SubStep, status: StepStatus, outcome: Outcome) -> None:
@@ -478,6 +508,8 @@ class Executor:
         notes = *zones, *await self.end_spares(), *await self._restore(timeout_s=context.settings.rejoin_timeout_s)
         with suppress(EngineError):  # it only counts
             await self._count_recoveries()
+        if self._downtime is not None and self._downtime.rolls_back:
+            await self._downtime.journal.give_up_kept()
         await context.journal.end_task(
             self._task.id,
             TaskStatus.SUCCESS,
@@ -489,9 +521,18 @@ class Executor:
         return TaskStatus.SUCCESS
 
     async def _fail(self, stop: _Stop) -> TaskStatus:
-        notes = await self._go_back(stop)
+        context, message = self._context, f"{stop.node}, sub-step {stop.step} ({stop.step.title}): {stop.message}"
+        if self._downtime is None:
+            notes = await self._go_back(stop)
+        else:
+            after = await after_failure(self._downtime, self._step_context(self._task.plan.nodes[0], stop.step))
+            notes = after.notes
+            if after.rolls_back:
+                version, at = str(context.image.version), context.clock.now()
+                back = rollback_of(self._task, context.cluster, version, at, automatic=True)
+                await self._downtime.journal.turn_round(back, "; ".join((message, *notes)))
+                return TaskStatus.FAILED
         notes = *notes, *await self._restore(timeout_s=0), *await spares_left(self._undo_log)
-        message = f"{stop.node}, sub-step {stop.step} ({stop.step.title}): {stop.message}"
         aborting = (await self._context.journal.control(self._task.id)).aborting
         if aborting and (done := self._done_nodes()):
             account = partial_account(self._task, done, self._context.image)
@@ -525,6 +566,8 @@ class Executor:
         return (way.note,)
 
     async def _abort(self) -> TaskStatus:
+        if self._downtime is not None and self._task.plan.keeps is not None and not self._downtime.changed:
+            await self._downtime.journal.give_up_kept()
         notes = *await self.end_spares(), *await self._restore(timeout_s=0)
         for name in self._at_work:
             await self._context.journal.returned(self._task.id, name)
@@ -604,8 +647,8 @@ class Executor:
 
         async def control() -> Control:
             now = await context.journal.control(task_id)
-            must_finish = step <= SubStep.NODE_SHUTDOWN and self._resume_state.change_begun(plan.name)
-            return replace(now, aborting=False) if must_finish else now
+            begun = self._downtime.must_finish if self._downtime else self._resume_state.change_begun(plan.name)
+            return replace(now, aborting=False) if begun and step <= SubStep.NODE_SHUTDOWN else now
 
         return StepContext(
             task_id=task_id,

@@ -6,7 +6,8 @@ its own part. If someone else has changed a setting since, that value stays, and
 
 from __future__ import annotations
 
-from collections.abc import Collection
+import json
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 
 from shardlift.engine.protocol import Engine
@@ -16,9 +17,10 @@ from shardlift.planning.rules.leftovers import archived_removal
 from shardlift.store.codec import spare_from
 from shardlift.store.journal import Journal, SettingChange
 from shardlift.store.turns import HOSTS, SPARE
+from shardlift.text.printed import named
 
-VALUE, TOKEN, VOTING, LIMIT, JOBS = _KINDS = "value", "token", "voting", "limit", "jobs"
-_BAD_REQUEST = 400
+VALUE, TOKEN, VOTING, LIMIT, JOBS, REPOSITORY = _KINDS = "value", "token", "voting", "limit", "jobs", "repository"
+_BAD_REQUEST, _UNAVAILABLE = 400, 503
 _REFUSED = frozenset({400, 403, 404, 405})
 
 
@@ -249,6 +251,31 @@ class UndoLog:
                 self._journal.lease.check()
                 await self._journal.change_restored(change.id, await self._undo(change))
 
+    # a rollback
+
+    async def come_back(self, changes: Iterable[SettingChange]) -> None:
+        """Record that these changes, the oldest first, will be in force again: a kept cluster state has them."""
+        for change in {(one.kind, one.key): one for one in changes if one.kind in {VALUE, JOBS}}.values():
+            if await self._held(change.kind, change.key) is None:
+                await self._add(change.kind, change.layer, change.key, before=change.before, ours=change.ours)
+
+    async def register_again(self, repositories: Mapping[str, Mapping[str, object]]) -> tuple[str, ...]:
+        """Remove these snapshot repositories, and register them again, as well as any that a crash has left removed."""
+        for name, definition in repositories.items():
+            if await self._held(REPOSITORY, name) is None:
+                await self._add(REPOSITORY, "", name, before=json.dumps(definition), ours="")
+        return await self.restore(kind=REPOSITORY)
+
+    async def _register(self, change: SettingChange) -> str:
+        definition = json.loads(change.before or "{}")
+        try:
+            await self._engine.register_again(change.key, definition)
+        except EngineError as error:
+            if error.status in {None, _UNAVAILABLE}:
+                raise
+            return f"delete the snapshot repository {named(change.key)}, and register it again: {error.message}"
+        return f"Shardlift has registered the snapshot repository {named(change.key)} again"
+
     # spare nodes
 
     async def spares(self) -> tuple[SettingChange, ...]:
@@ -295,6 +322,8 @@ class UndoLog:
         if change.kind == VOTING:
             await self._engine.clear_voting_exclusions()
             return ""
+        if change.kind == REPOSITORY:
+            return await self._register(change)
         if change.kind == JOBS:
             await self._engine.set_upgrade_mode(change.key, on=False)
             return ""

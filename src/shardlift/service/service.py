@@ -66,6 +66,7 @@ from shardlift.service.tasks.node_work import NodeWork
 from shardlift.service.tasks.reindexing import IndexRebuilder
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
 from shardlift.service.tasks.upgrade_types import require_hands, require_type, targets, usual_target
+from shardlift.service.tasks.way_back import WayBack
 from shardlift.store.audit import AuditStore
 from shardlift.store.database import Database
 from shardlift.store.encryption import Encryption
@@ -151,6 +152,7 @@ class Service:
         self._node_work = NodeWork(
             self.store, backend, settings, clock, self.adoption, self.spare_hosts, self.admission
         )
+        self.way_back = WayBack(self.store, backend, clock, self.leases.held)
         self.repairs = Repairs(self.store, backend, self.leases.held)
 
     @needs(Right.INTERNAL)

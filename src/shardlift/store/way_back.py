@@ -5,11 +5,13 @@ from __future__ import annotations
 from datetime import datetime
 
 from sqlalchemy import insert, select, update
+from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.model import Kept, Task, TaskStatus
 from shardlift.model.job import JobKind
-from shardlift.store.codec import to_json
+from shardlift.store.codec import from_json, to_json
+from shardlift.store.database import Database
 from shardlift.store.jobs import abort_job
 from shardlift.store.journal import Journal, SettingChange, changes_of
 from shardlift.store.store import busy, insert_task
@@ -36,11 +38,11 @@ class WayBackJournal(Journal):
                 await connection.execute(insert(setting_change).values(**row, layer="", key="", ours="", note=""))
             await self._set_kept(connection, to_json(kept))
 
-    async def kept(self) -> bool:
-        """Return whether a rollback is still possible."""
+    async def kept(self) -> Kept | None:
+        """Return `Cluster.kept` as it is now."""
         async with self._database.read() as connection:
-            query = select(cluster.c.kept).where(cluster.c.id == self.lease.cluster_id)
-            return await connection.scalar(query) is not None
+            text = await connection.scalar(select(cluster.c.kept).where(cluster.c.id == self.lease.cluster_id))
+        return None if text is None else from_json(Kept, text)
 
     async def give_up_kept(self, *, idle: bool = False) -> None:
         """End the way back. The runner then frees the files. `idle`: raise BusyError while a task runs."""
@@ -69,14 +71,20 @@ class WayBackJournal(Journal):
                 .where(task.c.id == back.plan.undoes)
                 .values(**ended, hold_until=None, waiting_for=None, revision=task.c.revision + 1)
             )
-            await insert_way_back(connection, back)
+            await _insert(connection, back)
 
 
-async def insert_way_back(connection: AsyncConnection, back: Task) -> None:
-    """Write a task that undoes another. Nobody can retry that one any more, and its upgrade path ends.
+async def add_way_back(database: Database, back: Task) -> None:
+    """Store a task that undoes one that has ended. Raises BusyError while another task runs."""
+    try:
+        async with database.write() as connection:
+            await _insert(connection, back)
+    except IntegrityError:
+        raise busy(back.cluster_id) from None
 
-    Raises IntegrityError while another task runs.
-    """
+
+async def _insert(connection: AsyncConnection, back: Task) -> None:
+    """Nobody can retry the undone task any more, and its upgrade path ends."""
     failed = (task.c.id == back.plan.undoes, task.c.status == str(TaskStatus.FAILED))
     await connection.execute(update(task).where(*failed).values(aborting=True, revision=task.c.revision + 1))
     await _end_path(connection, back.cluster_id, back.created_at)

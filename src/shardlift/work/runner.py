@@ -16,6 +16,7 @@ from shardlift.errors import DriverError, EngineError, ShardliftError, UsageErro
 from shardlift.execution.backend import Backend
 from shardlift.execution.context import ClusterContext, StepFailedError
 from shardlift.execution.executor import Event, Executor, RelocatedError
+from shardlift.execution.kept_files import free_kept_files
 from shardlift.execution.load_balancer import ClusterLoadBalancer
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import Cluster, Task, TaskStatus, Wait, WaitKind
@@ -25,6 +26,7 @@ from shardlift.store.hooks import HookStore
 from shardlift.store.journal import Journal
 from shardlift.store.leases import LateRenewalError, Lease, Leases
 from shardlift.store.store import Store
+from shardlift.store.way_back import WayBackJournal
 from shardlift.system.clock import Clock
 from shardlift.work.jobs import Jobs
 from shardlift.work.unreachable import UnreachableClusters
@@ -81,6 +83,7 @@ class Runner:
         self._not_before_s: dict[str, float] = {}
         self._back_off_s: dict[str, float] = {}
         self._left_out: dict[str, str] = {}
+        self._only_leftovers: set[str] = set()
         self._unreachable = UnreachableClusters(clock)
         self._hooks = HookStore(store.database, Encryption(settings.master_key_path))
 
@@ -109,6 +112,8 @@ class Runner:
         """Lease clusters that have work, and begin it. Returns the `next_end_s` of the other leases."""
         self._drives = {cluster: drive for cluster, drive in self._drives.items() if not drive.done()}
         work = await self._leases.work(None if self._jobs is None else self._jobs.kinds)
+        for one in self._only_leftovers.intersection(work.interrupted):  # a rollback or a retry ends that trouble
+            self._not_before_s.pop(one, None)
         interrupted = [one for one in work.interrupted if self._may_begin(one)]
         others = [one for one in work.others if self._may_begin(one)]
         if self._store.database.shared:  # other processes look at the same moment, and get some too
@@ -198,34 +203,51 @@ class Runner:
 
     async def _work(self, lease: Lease) -> None:
         """Run the cluster's unfinished tasks, and revert the changes that ended ones have left."""
-        while True:  # each node moves once
+        while True:  # each node moves once, and each task turns round once
             with suppress(RelocatedError):
-                return await self._work_at(await self._store.cluster(lease.cluster_id), lease)
+                if await self._work_at(await self._store.cluster(lease.cluster_id), lease):
+                    return
 
-    async def _work_at(self, cluster: Cluster, lease: Lease) -> None:
-        """Do the work while all nodes stay at their addresses. Raises RelocatedError."""
+    async def _work_at(self, cluster: Cluster, lease: Lease) -> bool:
+        """Do the work while all nodes stay at their addresses. Raises RelocatedError.
+
+        Return False if a task has handed the cluster, with all its changes, to the one that undoes it.
+        """
+        self._only_leftovers.discard(cluster.id)
         journal = Journal(self._store.database, lease)
         engine = self._backend.engine(cluster)
         try:
             for task in await self._store.running_tasks(cluster.id):
-                await UndoLog(journal, engine, task.id).restore_others()
+                if task.plan.undoes is None:
+                    await UndoLog(journal, engine, task.id).restore_others()
                 context = await self._context(cluster, journal, engine, task)
                 _log.info("task continues", task=task.id, cluster=cluster.name, epoch=lease.epoch)
                 status = await self._execute(context, task)
                 if status is TaskStatus.RUNNING:
                     # It waits for a person or its maintenance window. Its cluster settings stay until it ends.
                     _log.info("task waits", task=task.id, cluster=cluster.name)
-                    return
+                    return True
                 _log.info("task ended", task=task.id, cluster=cluster.name, status=str(status))
+                if status is TaskStatus.FAILED and await self._is_undone(task):
+                    return False
+            self._only_leftovers.add(cluster.id)
             left = await self._end_spares(cluster, journal, engine)
             await UndoLog(journal, engine, "").restore()
             left = *left, *await (await self._load_balancer(cluster, journal, engine, "")).restore()
+            kept = await free_kept_files(WayBackJournal.of(journal), self._backend.hosts(cluster), cluster)
             await self._tidy_hosts(cluster, journal, engine)
             if left:
                 raise _LeftOutError("; ".join(left))
+            if kept:
+                raise DriverError("; ".join(kept))
+            self._only_leftovers.discard(cluster.id)
         finally:
             with suppress(ShardliftError):
                 await engine.close()
+        return True
+
+    async def _is_undone(self, task: Task) -> bool:
+        return any(one.plan.undoes == task.id for one in await self._store.running_tasks(task.cluster_id))
 
     async def _execute(self, context: ClusterContext, task: Task) -> TaskStatus:
         def try_later(*, stopped: bool) -> bool:

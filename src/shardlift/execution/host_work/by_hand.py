@@ -16,7 +16,7 @@ from shardlift.execution.context import (
     StepFailedError,
     SuspendedError,
 )
-from shardlift.execution.host_work.by_others import ByOthers, arrival, has_stopped, members_of
+from shardlift.execution.host_work.by_others import ByOthers, arrival, has_stopped, is_gone, members_of
 from shardlift.execution.nodes.joining import JOIN_PAUSE_S, another_joins
 from shardlift.execution.nodes.missing_member import why_missing
 from shardlift.execution.nodes.stop_check import rule_input_for_stop, why_not_stop
@@ -39,12 +39,11 @@ class ByHand(ByOthers):
             await _respect_wishes(ctx)
             async with _asking(ctx, _respect_wishes):
                 members = await members_of(ctx)
+                if await is_gone(ctx, members):
+                    return Outcome("Someone has stopped the node.", {"todo": todo})
                 if members is None:
                     continue
-                member = members.get(ctx.node.name)
-                if has_stopped(ctx, member):
-                    return Outcome("Someone has stopped the node.", {"todo": todo})
-                todo = _todo(ctx, member)
+                todo = _todo(ctx, members.get(ctx.node.name))
                 if await watch.may_stop():
                     then = "Shardlift continues when the node is back"
                     await _ask(ctx, f"you: on {named(ctx.node.name)}, {todo}. {then}", todo)
@@ -97,6 +96,8 @@ class _Watch:
 
     async def may_stop(self) -> bool:
         ctx, begun_s = self._ctx, self._ctx.clock.elapsed_s()
+        if ctx.policy.downtime:
+            return True
         if begun_s >= self._read_at_s:
             self._problem = await self._read_problem()
             self._read_at_s = begun_s + READING_REST * (ctx.clock.elapsed_s() - begun_s)

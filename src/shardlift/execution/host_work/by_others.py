@@ -36,6 +36,13 @@ def has_stopped(ctx: StepContext, member: NodeSeen | None) -> bool:
     return member is None or member.ephemeral_id != ctx.evidence_of(SubStep.SAFETY_CHECK).get("ephemeral_id")
 
 
+async def is_gone(ctx: StepContext, members: Mapping[str, NodeSeen] | None) -> bool:
+    """Whether the node has stopped. In a downtime, no cluster is left to say so. Its arrival proves it later."""
+    if members is not None:
+        return has_stopped(ctx, members.get(ctx.node.name))
+    return ctx.policy.downtime and not await ctx.engine.answers(ctx.node.name)
+
+
 async def arrival(ctx: StepContext, member: NodeSeen | None) -> Outcome | None:
     """Return the end of the start once the node is in the cluster as a new process with the target version."""
     if member is None or not has_stopped(ctx, member):

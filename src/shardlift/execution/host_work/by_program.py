@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from shardlift.config.home import home_id
 from shardlift.errors import SameNameError
 from shardlift.execution.context import Outcome, StepContext, StepFailedError
-from shardlift.execution.host_work.by_others import ByOthers, arrival, has_stopped, members_of
+from shardlift.execution.host_work.by_others import ByOthers, arrival, is_gone, members_of
 from shardlift.execution.nodes.joining import JOIN_PAUSE_S, another_joins
 from shardlift.model import NodeSeen
 from shardlift.system.program import run_program, said
@@ -32,8 +32,7 @@ class ByProgram(ByOthers):
     async def stop(self, ctx: StepContext) -> Outcome:
         evidence = await _run(ctx, "stop")
         async for _ in ctx.rounds(ctx.settings.stop_timeout_s):
-            members = await _members(ctx)
-            if members is not None and has_stopped(ctx, members.get(ctx.node.name)):
+            if await is_gone(ctx, await _members(ctx)):
                 return Outcome("Your program has stopped the node.", evidence)
         raise StepFailedError(
             f"your program ended well, but {named(ctx.node.name)} is still in the cluster after "

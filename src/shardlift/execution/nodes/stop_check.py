@@ -42,6 +42,7 @@ async def rule_input_for_stop(ctx: StepContext) -> RuleInput:
     return replace(
         await ctx.rule_input(await ctx.engine.observe()),
         node_plan=ctx.plan,
+        downtime=ctx.policy.downtime,
         mates=ctx.also_away,
         budget=1 + sum(node.name in ctx.also_away for node in ctx.cluster.nodes),
         holds_replicas=await ctx.undo_log.kept_from(ALLOCATION_ENABLE) is not None,

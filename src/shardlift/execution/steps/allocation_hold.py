@@ -36,7 +36,8 @@ async def _hold_replicas(ctx: StepContext) -> Outcome:
     """
     if not (ctx.strategy.keeps_data or ctx.plan.takes_over):
         return Outcome("Not needed: no copy is missed while the node is away.")
-    rebuilt, evidence = await wait_for_leases(ctx)
+    # In a downtime, no copy misses a write.
+    rebuilt, evidence = ((), {}) if ctx.policy.downtime else await wait_for_leases(ctx)
     if rebuilt:
         evidence |= {
             "rebuilt": [f"{one.index}[{one.shard}]" for one in rebuilt[:_NAMED]],

@@ -58,7 +58,7 @@ async def cluster_rejoin(ctx: StepContext) -> Outcome:
     status = await _stable(ctx, waited)
     await ctx.count_recoveries()
     # Clients come last. Before that, the node would answer from copies that are still recovering.
-    hook_answer = await _return_clients(ctx)
+    hook_answer = await return_clients(ctx)
     clients = f" Clients use it again: {hook_answer}." if hook_answer else ""
     zone = f" in zone {ctx.zone}" if ctx.zone else ""
     noted = f" Note: {'; '.join(notes)}." if notes else ""
@@ -134,11 +134,11 @@ async def _joined(ctx: StepContext) -> NodeSeen:
             evidence={"log": list(await ctx.hosts.log_tail(ctx.node))},
             remedy="see the log of the node and of the elected master, then retry",
         )
-    await _require_as_planned(ctx, seen)
+    await require_as_planned(ctx, seen)
     return seen
 
 
-async def _require_as_planned(ctx: StepContext, seen: NodeSeen) -> None:
+async def require_as_planned(ctx: StepContext, seen: NodeSeen) -> None:
     """Raise StepFailedError unless the node has the engine, the image and the zone of the plan."""
     if (seen.engine, seen.version) != (ctx.image.engine, ctx.image.version):
         raise StepFailedError(
@@ -245,7 +245,7 @@ class _RecoveryProgress:
             self._seen, self._moved_s = seen, now_s
 
 
-async def _return_clients(ctx: StepContext) -> str | None:
+async def return_clients(ctx: StepContext) -> str | None:
     """Put the node back into the load balancer if Shardlift removed it. Return the hook's answer."""
     try:
         return await ctx.load_balancer.put_back(ctx.node)

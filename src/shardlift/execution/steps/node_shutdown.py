@@ -20,15 +20,19 @@ async def node_shutdown(ctx: StepContext) -> Outcome:
     elect a master, no shard has its only started copy here, and no snapshot runs. May run twice: a process that has
     ended stays ended.
     """
-    if ctx.policy.script:
-        script_of(ctx.policy.script)  # raises an error if it cannot be read, while the node still runs
-    if ctx.replaced and not ctx.policy.operated and not await ctx.hosts.image_ready(ctx.image, ctx.node):
-        # Someone removed the image since the task began. The node stays up until the image is back.
-        await ctx.hosts.prepare(ctx.image)
+    await require_means(ctx)
     if await ctx.hosts.process(ctx.node) is not None:
         await join_temporary_master(ctx)
         await _require_may_stop(ctx)
     return await host_work(ctx.policy).stop(ctx)
+
+
+async def require_means(ctx: StepContext) -> None:
+    """Make sure of the script and the image while the node still runs. Someone may have removed them meanwhile."""
+    if ctx.policy.script:
+        script_of(ctx.policy.script)  # raises an error if it cannot be read
+    if ctx.replaced and not ctx.policy.operated and not await ctx.hosts.image_ready(ctx.image, ctx.node):
+        await ctx.hosts.prepare(ctx.image)
 
 
 async def _require_may_stop(ctx: StepContext) -> None:
@@ -39,7 +43,7 @@ async def _require_may_stop(ctx: StepContext) -> None:
     """
     problem, moved_s = None, None
     async for _ in ctx.rounds(ctx.settings.drain_timeout_s):
-        await _snapshots_end(ctx)
+        await snapshots_end(ctx)
         problem = await why_not_stop(ctx)
         if problem is None:
             return
@@ -55,7 +59,7 @@ async def _require_may_stop(ctx: StepContext) -> None:
     raise problem
 
 
-async def _snapshots_end(ctx: StepContext) -> None:
+async def snapshots_end(ctx: StepContext) -> None:
     """Wait for snapshots that have begun since the safety check. The stop of the node would make them incomplete."""
     async for _ in ctx.rounds(ctx.settings.safety_timeout_s):
         if not await ctx.engine.snapshot_runs():

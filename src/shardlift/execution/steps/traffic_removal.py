@@ -38,7 +38,7 @@ async def traffic_removal(ctx: StepContext) -> Outcome:
         return Outcome(f"Not needed: the traffic hook is not for nodes of type {ctx.node.instance_type}.")
     await ctx.report({"waiting_for": f"the traffic hook ({hook.kind}) to remove the node from the load balancer"})
     try:
-        answer, pools = await ctx.load_balancer.remove(ctx.node)
+        answer, pools = await ctx.load_balancer.remove(ctx.node, downtime=ctx.policy.downtime)
     except HookError as error:
         raise StepFailedError(
             f"the load balancer still sends clients to the node, so it is not stopped: {error.message}",
@@ -68,6 +68,8 @@ async def _wait_for_requests(ctx: StepContext, hook: TrafficHook, answer: str, e
         await ctx.report({"waiting_for": f"requests in flight to end: {seen}", **seen.evidence})
     evidence |= {**seen.evidence, "waited_s": round(ctx.clock.elapsed_s() - begun_s, 3)}
     late = f"after {hook.in_flight_timeout_s:.0f} s still in flight: {seen}"
+    if ctx.policy.downtime:  # clients that go around the load balancer write until the stop, and lose nothing
+        return Outcome(f"No new client uses the node: {answer}. Noted: {late}.", evidence)
     if hook.leftovers is Leftovers.GO_ON:
         return Outcome(f"No new client uses the node: {answer}. Noted: {late}; the hook says to continue.", evidence)
     raise StepFailedError(

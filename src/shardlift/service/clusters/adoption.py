@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from shardlift.access.rights import Right, guarded, needs
 from shardlift.config.settings import Settings
-from shardlift.errors import BusyError, EngineError, NotFoundError, ShardliftError, UsageError
+from shardlift.errors import BusyError, EngineError, NotFoundError, RefusedError, ShardliftError, UsageError
 from shardlift.execution.backend import Backend
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import ADOPTED, SSH, Access, Cluster, Node, NodeSeen, SshLogin, Task, TaskStatus
@@ -263,11 +263,13 @@ class Adoption:
         return {host: zone for host, zone in hosts.items() if host not in taken}
 
     async def _with_unfinished(self, cluster: Cluster, access: Access, before: Cluster) -> tuple[Cluster, Access]:
-        """Keep the nodes that are down because an upgrade of them failed. Its retry needs them."""
+        """Keep the nodes that are down, if the retry of an upgrade or its rollback needs them."""
         present = {node.name for node in cluster.nodes}
         taken = {(node.address, node.http_port) for node in cluster.nodes}
         _, newest = await self._store.tasks(before.id, limit=1)
         planned = {node.name for task in newest if _may_be_retried(task) for node in task.plan.nodes}
+        if before.kept is not None:
+            planned |= {*(await self._store.task(before.kept.task_id)).total}
         missing = [node for node in before.nodes if node.name in planned - present]
         down = tuple(node for node in missing if (node.address, node.http_port) not in taken)
         if down and access.ssh is not None and before.access is not None:
@@ -285,8 +287,13 @@ class Adoption:
         await self._store.remove_cluster(cluster.id)
 
     async def _require_restored(self, cluster: Cluster, lease: Lease, by_force: str) -> None:
+        if cluster.kept is not None:
+            raise RefusedError(
+                f"the hosts of {cluster.name} keep {cluster.kept.release} and its data, and only Shardlift frees them",
+                remedy=f"run `{command('shardlift task finalize {}', cluster.name)}`; if the hosts are gone, {by_force}",
+            )
         if changes := await Journal(self._store.database, lease).open_changes():
-            keys = ", ".join(sorted({change.key for change in changes}))
+            keys = ", ".join(sorted({change.key or "files on its hosts" for change in changes}))
             raise BusyError(
                 f"Shardlift has not restored yet what it changed on {cluster.name}: {keys}",
                 field="cluster",

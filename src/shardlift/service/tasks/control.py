@@ -9,8 +9,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 
+from shardlift.access.rights import Right, require
 from shardlift.errors import NotFoundError, RefusedError, UsageError
-from shardlift.model import Image, Policy, Task, TaskStatus, Wait, WaitKind, partial_account
+from shardlift.model import Image, Policy, Task, TaskKind, TaskStatus, Wait, WaitKind, partial_account
 from shardlift.model.requests import PolicyChange
 from shardlift.service.tasks.policies import changed_policy
 from shardlift.store.store import Store, set_policy
@@ -84,6 +85,8 @@ class TaskControl:
 
     async def retry(self, task: Task) -> None:
         """Let a FAILED task continue from its failed sub-step, even if someone had paused it."""
+        if task.kind is TaskKind.ROLLING_BACK and not task.plan.automatic:  # it loses the writes since its failure, too
+            require(Right.ROLL_BACK)
         if task.status is TaskStatus.FAILED and not task.aborting:
             await self._store.request_retry(task.id)
         elif task.status is not TaskStatus.RUNNING or task.execute_times == 1 or task.aborting:

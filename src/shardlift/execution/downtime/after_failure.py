@@ -1,0 +1,111 @@
+"""What happens to all nodes after a failure in a downtime. They return by themselves only if that loses no write."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from shardlift.errors import DriverError, EngineError
+from shardlift.execution.context import StepContext
+from shardlift.execution.downtime.state import Downtime
+from shardlift.hosts.at_once import on_each
+from shardlift.model import Node, SubStep, TaskKind
+from shardlift.text.printed import command
+from shardlift.text.readable import some
+
+
+@dataclass(frozen=True, slots=True)
+class AfterFailure:
+    """`rolls_back`: all nodes are stopped, and their data is as it was kept. The caller stores the rollback."""
+
+    notes: tuple[str, ...] = ()
+    rolls_back: bool = False
+
+
+async def after_failure(downtime: Downtime, ctx: StepContext) -> AfterFailure:
+    """Bring the nodes back if that is safe. `ctx`: that of any node. May run twice."""
+    task = downtime.task
+    if task.plan.keeps is not None and not downtime.changed:
+        await downtime.journal.give_up_kept()  # a retry keeps all anew
+    if task.policy.operated or task.plan.automatic or downtime.begun(SubStep.NODE_SHUTDOWN) is None:
+        return AfterFailure()
+    if task.kind is TaskKind.REBOOTING and downtime.done(SubStep.PLUGIN_INSTALLATION):
+        return AfterFailure()
+    if not downtime.changed:
+        return AfterFailure(await _start_again(downtime, ctx))
+    if downtime.rolls_back:
+        return AfterFailure()
+    if task.plan.keeps is None or not await downtime.journal.kept():
+        return AfterFailure(("no files are kept, so only a snapshot leads back to the old version",))
+    try:
+        why = await _why_not_back(downtime, ctx)
+    except DriverError as error:
+        why = error.message
+    if why is None:
+        return AfterFailure(("the new version has accepted no write, so all nodes roll back",), rolls_back=True)
+    rollback = command("shardlift task rollback {}", ctx.cluster.name)
+    return AfterFailure((f"the nodes do not roll back by themselves: {why}; `{rollback}` loses all since the stop",))
+
+
+async def _why_not_back(downtime: Downtime, ctx: StepContext) -> str | None:
+    """Return None after it has stopped all nodes, if no engine has opened a shard copy since they were kept.
+
+    Only the look after the stop is certain. The one before spares a cluster that serves its clients.
+    """
+    keeper, key, nodes = ctx.keeper, ctx.task_id, downtime.nodes
+    written = "the cluster may have accepted writes"
+
+    async def untouched() -> bool:
+        return all(await on_each(nodes, lambda node: keeper.data_untouched(node, key=key)))
+
+    if downtime.done(SubStep.CLUSTER_REJOIN) or await _has_master(ctx) or not await untouched():
+        return written
+    await on_each(nodes, lambda node: keeper.verify_kept(node, key=key))
+    running = await downtime.running()
+    ctx.check_lease()
+    await on_each(nodes, lambda node: keeper.stop(node, timeout_s=ctx.settings.stop_timeout_s))
+    if await untouched():
+        return None
+    await _start(ctx, [node for node in nodes if node.name in running])
+    return written
+
+
+async def _has_master(ctx: StepContext) -> bool:
+    with suppress(EngineError):
+        return await ctx.engine.elected() is not None
+    return False
+
+
+async def _start_again(downtime: Downtime, ctx: StepContext) -> tuple[str, ...]:
+    """Start the nodes with the release that they have had all the time."""
+    nodes = downtime.nodes
+    if problems := await _start(ctx, nodes):
+        return problems
+    missing = list(downtime.task.total)
+    async for _ in ctx.rounds(ctx.settings.boot_timeout_s):
+        with suppress(EngineError):
+            members = {member.name for member in await ctx.engine.nodes()}
+            missing = [node.name for node in nodes if node.name not in members]
+        if not missing:
+            for node in nodes:
+                await downtime.journal.returned(ctx.task_id, node.name)
+            return ("all nodes run again as before; a retry begins anew",)
+        with suppress(DriverError):
+            if len(await downtime.running()) < len(nodes):
+                break
+    return (f"Shardlift has started all nodes again, but {some(missing)} did not join the cluster",)
+
+
+async def _start(ctx: StepContext, nodes: Sequence[Node]) -> tuple[str, ...]:
+    """Start each node whose host lets us, and return a line for each other one."""
+
+    async def start(node: Node) -> str:
+        ctx.check_lease()
+        try:
+            await ctx.driver.start(node)
+        except DriverError as error:
+            return f"{node.name} does not start again: {error.message}"
+        return ""
+
+    return tuple(filter(None, await on_each(nodes, start)))

@@ -1,0 +1,114 @@
+"""The end of a downtime: all nodes start, form their cluster again, and get their clients back."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+
+from shardlift.errors import EngineError
+from shardlift.execution.context import Outcome, StepContext, StepFailedError, Steps
+from shardlift.execution.downtime.state import Downtime
+from shardlift.execution.nodes.ended_process import engine_ended
+from shardlift.execution.nodes.joining import JOIN_PAUSE_S
+from shardlift.execution.nodes.missing_member import why_missing
+from shardlift.execution.steps.cluster_rejoin import require_as_planned, return_clients
+from shardlift.execution.steps.node_start import node_start
+from shardlift.hosts.at_once import on_each
+from shardlift.model import ALLOCATION_ENABLE, Health, NodeSeen, SubStep
+from shardlift.text.readable import some
+
+_LONG_POLL_S = 2.0
+
+
+async def _nothing_more(_ctx: StepContext) -> tuple[str, ...]:
+    return ()
+
+
+class Rejoin:
+    """Sub-steps 10 and 11. `repair`: what the whole cluster needs once its primaries are back. It returns notes."""
+
+    def __init__(
+        self, downtime: Downtime, repair: Callable[[StepContext], Awaitable[tuple[str, ...]]] = _nothing_more
+    ) -> None:
+        self._downtime = downtime
+        self._repair = repair
+        self._started: set[str] = set()
+
+    @property
+    def steps(self) -> Steps:
+        return {SubStep.NODE_START: self.start, SubStep.CLUSTER_REJOIN: self.rejoin}
+
+    async def start(self, ctx: StepContext) -> Outcome:
+        outcome = await node_start(ctx)
+        self._started.add(ctx.node.name)
+        return outcome
+
+    async def rejoin(self, ctx: StepContext) -> Outcome:
+        """Wait for all nodes and all primaries, then return the node's clients. Replicas recover afterwards.
+
+        Checks first: whether the nodes still run that an earlier run has started. May run twice: it only waits, and
+        reverts what the undo log still has.
+        """
+        if not ctx.policy.operated:
+            ctx.check_lease()
+            await on_each([node for node in self._downtime.nodes if node.name not in self._started], ctx.driver.start)
+            self._started.update(self._downtime.task.total)
+        member = await self._all_joined(ctx)
+        await require_as_planned(ctx, member)
+        notes = await ctx.undo_log.restore(key=ALLOCATION_ENABLE)
+        status = await _primaries_started(ctx)
+        hook_answer = await return_clients(ctx)
+        if ctx.node.name == self._downtime.task.total[-1]:
+            notes += await self._repair(ctx)
+        clients = f" Clients use it again: {hook_answer}." if hook_answer else ""
+        noted = f" Note: {'; '.join(notes)}." if notes else ""
+        return Outcome(
+            f"The node is back as {member.engine} {member.version}; the cluster is {status}.{clients}{noted}",
+            {"version": str(member.version), "ephemeral_id": member.ephemeral_id, "status": str(status)}
+            | ({"hook_said": hook_answer} if hook_answer else {}),
+        )
+
+    async def _all_joined(self, ctx: StepContext) -> NodeSeen:
+        """Return the node as a member, once all are. Before that, the engine would rebuild the copies of the late."""
+        missing, members = self._downtime.nodes, dict[str, NodeSeen]()
+        await ctx.report({"waiting_for": "all nodes to form their cluster"})
+        async for _ in ctx.rounds(ctx.settings.rejoin_timeout_s, pause_last_s=10 * JOIN_PAUSE_S):
+            try:
+                members = {member.name: member for member in await ctx.engine.nodes()}
+            except EngineError:
+                members = {}
+            missing = tuple(node for node in self._downtime.nodes if node.name not in members)
+            if not missing:
+                return members[ctx.node.name]
+            for node in () if ctx.policy.operated else missing:
+                if await ctx.hosts.process(node) is None:
+                    what = f"the engine process of {node.name} ended before it joined the cluster"
+                    raise await engine_ended(ctx, node, what, remedy="fix the cause that the log names, then retry")
+        why = await why_missing(ctx.engine, missing[0], ctx.cluster.nodes, members) if members else "it has no master"
+        raise StepFailedError(
+            f"{some([node.name for node in missing])} did not join the cluster within "
+            f"{ctx.settings.rejoin_timeout_s:.0f} s{f': {why}' if why else ''}",
+            remedy="see the logs of the nodes, then retry",
+        )
+
+
+async def _primaries_started(ctx: StepContext) -> Health:
+    """Wait until the cluster is not red. Raises StepFailedError after `rejoin_timeout_s` in which no copy recovers."""
+    why, moved_s = "the cluster did not answer", ctx.clock.elapsed_s()
+    async for _ in ctx.rounds(math.inf, pause_last_s=JOIN_PAUSE_S):
+        if ctx.clock.elapsed_s() - moved_s >= ctx.settings.rejoin_timeout_s:
+            break
+        try:
+            health = await ctx.engine.health(wait_status=Health.YELLOW, timeout_s=_LONG_POLL_S)
+        except EngineError as error:
+            why = error.message
+            continue
+        if health.status is not Health.RED:
+            return health.status
+        if (now := f"{health.active_shards} copies are started, {health.unassigned} unassigned") != why:
+            why, moved_s = now, ctx.clock.elapsed_s()
+            await ctx.report({"waiting_for": f"all primaries to start: {why}", "shards_left": health.unassigned})
+    raise StepFailedError(
+        f"not all primaries have started, and none has for {ctx.settings.rejoin_timeout_s:.0f} s: {why}",
+        remedy="GET _cluster/allocation/explain gives the reason; fix it, then retry",
+    )

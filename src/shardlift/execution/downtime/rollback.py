@@ -1,0 +1,161 @@
+"""A rollback: all nodes stop, get the files that an upgrade has kept, and start with their old version.
+
+It needs no answer of the cluster until then, because the new version may not run at all.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from datetime import datetime
+
+from shardlift.engine.protocol import Engine
+from shardlift.errors import EngineError, RefusedError
+from shardlift.execution.context import Outcome, StepContext, StepFailedError, Steps, not_needed
+from shardlift.execution.downtime.rejoin import Rejoin
+from shardlift.execution.downtime.state import Downtime
+from shardlift.execution.host_work import host_work
+from shardlift.execution.steps.traffic_removal import traffic_removal
+from shardlift.model import Cluster, NodePlan, Plan, Policy, SubStep, Task, TaskKind, TaskStatus
+from shardlift.text.printed import command
+from shardlift.text.readable import some
+
+_ELSE_SNAPSHOT = "restore a snapshot into a new cluster instead"
+
+
+def rollback_of(upgrade: Task, cluster: Cluster, version: str, at: datetime, *, automatic: bool = False) -> Task:
+    """Return the task that undoes an upgrade with kept files. `version`: the target of that one. It has no queue."""
+    image_id = str(upgrade.plan.keeps)
+    nodes = tuple(NodePlan(cluster.node(name).id, name, version, fresh_data=False) for name in upgrade.total)
+    plan = Plan(
+        cluster.id,
+        upgrade.strategy,
+        image_id,
+        (nodes,),
+        downtime=True,
+        downtime_s=upgrade.plan.downtime_s,
+        undoes=upgrade.id,
+        automatic=automatic,
+    )
+    return Task(
+        id=str(uuid.uuid4()),
+        cluster_id=cluster.id,
+        project_id=cluster.project_id,
+        kind=TaskKind.ROLLING_BACK,
+        status=TaskStatus.RUNNING,
+        image_id=image_id,
+        strategy=plan.strategy,
+        plan=plan,
+        agency="",
+        created_at=at,
+        ended_at=None,
+        execute_times=1,
+        revision=1,
+        bytes_moved=0,
+        policy=Policy(downtime=True),
+    )
+
+
+async def require_same_nodes(cluster: Cluster, engine: Engine, names: Collection[str]) -> None:
+    """Raise RefusedError unless the cluster has just the nodes that were kept. A silent one has those that we know."""
+    known = {node.name for node in cluster.nodes}
+    present = set(known)
+    with suppress(EngineError):
+        present |= {member.name for member in await engine.nodes()}
+    if new := sorted(present - {*names}):
+        raise RefusedError(
+            f"cluster {cluster.name} cannot roll back: {some(new)} joined after the upgrade, and kept no files",
+            remedy=f"stop {some(new)} for good, and adopt the cluster again if Shardlift lists it; or {_ELSE_SNAPSHOT}",
+        )
+    if gone := sorted({*names} - known):
+        raise RefusedError(
+            f"cluster {cluster.name} cannot roll back: {some(gone)} left after the upgrade, and all nodes must return",
+            remedy=f"start {some(gone)}, and adopt the cluster again; or {_ELSE_SNAPSHOT}",
+        )
+
+
+class RollbackSteps:
+    """The sub-steps of a rollback. Each may run twice."""
+
+    def __init__(self, downtime: Downtime) -> None:
+        self._downtime = downtime
+        self._key = str(downtime.task.plan.undoes)
+        self._rejoin = Rejoin(downtime, self._repair_repositories)
+
+    @property
+    def steps(self) -> Steps:
+        with_files = not_needed("it has returned with the kept files")
+        return {
+            SubStep.DATA_MIGRATION: not_needed("the node returns to its kept data"),
+            SubStep.SAFETY_CHECK: self._verify,
+            SubStep.MASTER_HANDOVER: not_needed("all nodes stop"),
+            SubStep.TRAFFIC_REMOVAL: traffic_removal,
+            SubStep.ALLOCATION_HOLD: not_needed("replicas wait in the kept cluster state"),
+            SubStep.CONFIGURATION_BACKUP: not_needed("the configuration from before the upgrade is kept"),
+            SubStep.NODE_SHUTDOWN: self._shutdown,
+            SubStep.NODE_REPLACEMENT: self._return,
+            SubStep.CONFIGURATION_RESTORATION: with_files,
+            SubStep.PLUGIN_INSTALLATION: with_files,
+            SubStep.NODE_START: self._start,
+            SubStep.CLUSTER_REJOIN: self._rejoin.rejoin,
+        }
+
+    async def _verify(self, ctx: StepContext) -> Outcome:
+        await self._require_kept(ctx)
+        if ctx.node.name == self._downtime.task.total[0]:
+            await require_same_nodes(ctx.cluster, ctx.engine, self._downtime.task.total)
+        await ctx.keeper.verify_kept(ctx.node, key=self._key)
+        return Outcome(f"The host has all that {ctx.image.reference} needs, and no kept file has changed.")
+
+    async def _require_kept(self, ctx: StepContext) -> None:
+        if ctx.cluster.kept is None or ctx.cluster.kept.task_id != self._key:
+            raise StepFailedError("the kept files are freed", remedy=f"abort this task; {_ELSE_SNAPSHOT}")
+
+    async def _shutdown(self, ctx: StepContext) -> Outcome:
+        await self._require_kept(ctx)
+        if self._downtime.task.plan.automatic:
+            await self._require_no_write(ctx)
+        return await host_work(ctx.policy).stop(ctx)
+
+    async def _require_no_write(self, ctx: StepContext) -> None:
+        """Shardlift has stopped all nodes before this task. Nobody has agreed to lose what they did after that."""
+        ran = await ctx.hosts.process(ctx.node) is not None
+        if ran or not (self._downtime.changed or await ctx.keeper.data_untouched(ctx.node, key=self._key)):
+            raise StepFailedError(
+                "someone has started the node, so it may have accepted writes that a rollback would lose",
+                remedy=f"if you can do without them, run `{command('shardlift task rollback {}', ctx.cluster.name)}`",
+            )
+
+    async def _return(self, ctx: StepContext) -> Outcome:
+        await self._require_kept(ctx)
+        # After each further stop, the node returns anew.
+        attempt = f"{ctx.task_id}-{self._downtime.rows[ctx.node.name, SubStep.NODE_SHUTDOWN].attempts}"
+        await ctx.report({"waiting_for": f"the host to return to {ctx.image.reference} and the kept data"})
+        ctx.check_lease()
+        await ctx.keeper.return_to_kept(ctx.node, key=self._key, attempt=attempt)
+        return Outcome(
+            f"The node has {ctx.image.reference} again, with the data and the configuration of its stop.",
+            {"image_id": ctx.image.id},
+        )
+
+    async def _start(self, ctx: StepContext) -> Outcome:
+        if ctx.node.name == self._downtime.task.total[0]:  # the kept cluster state has the settings of the upgrade
+            await ctx.undo_log.come_back(await self._downtime.journal.changes_of(self._key))
+        return await self._rejoin.start(ctx)
+
+    async def _repair_repositories(self, ctx: StepContext) -> tuple[str, ...]:
+        """The engine disables a repository in which the new version has taken or deleted a snapshot."""
+        broken: dict[str, Mapping[str, object]] = {}
+        try:
+            definitions = await ctx.engine.repository_definitions()
+        except EngineError as error:
+            if error.status is None:
+                raise
+            return (f"Shardlift cannot check the snapshot repositories: {error.message}",)
+        for name, definition in definitions.items():
+            try:
+                await ctx.engine.snapshots(name, detailed=())
+            except EngineError:
+                broken[name] = definition
+        return await ctx.undo_log.register_again(broken)

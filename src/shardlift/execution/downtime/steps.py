@@ -1,0 +1,148 @@
+"""The sub-steps of an upgrade or a restart with a downtime, where they differ from those of a rolling one."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+from shardlift.errors import EngineError, ShardliftError
+from shardlift.execution.context import Outcome, Step, StepContext, Steps, not_needed
+from shardlift.execution.downtime.rejoin import Rejoin
+from shardlift.execution.downtime.state import Downtime
+from shardlift.execution.host_work import host_work
+from shardlift.execution.steps.allocation_hold import allocation_hold
+from shardlift.execution.steps.node_replacement import node_replacement
+from shardlift.execution.steps.node_shutdown import require_means, snapshots_end
+from shardlift.execution.steps.safety_check import safety_check
+from shardlift.execution.steps.traffic_removal import traffic_removal
+from shardlift.model import Kept, SubStep
+from shardlift.text.readable import size
+
+_KEPT_BYTES = "kept_bytes"
+_IDENTITY = ("ephemeral_id", "node_id", "version")
+
+
+class DowntimeSteps:
+    """All that can fail comes before the first stop. Each sub-step may run twice."""
+
+    def __init__(self, downtime: Downtime) -> None:
+        self._downtime = downtime
+        self._first = downtime.task.total[0]
+        self._turn = asyncio.Lock()
+        self._checked = self._may_stop = False
+        self._refusal: ShardliftError | None = None
+
+    @property
+    def steps(self) -> Steps:
+        return {
+            SubStep.DATA_MIGRATION: self._keep_release,
+            SubStep.SAFETY_CHECK: self._in_service(SubStep.SAFETY_CHECK, self._safety_check),
+            SubStep.MASTER_HANDOVER: not_needed("all nodes stop"),
+            SubStep.TRAFFIC_REMOVAL: self._in_service(SubStep.TRAFFIC_REMOVAL, traffic_removal),
+            SubStep.ALLOCATION_HOLD: self._in_service(SubStep.ALLOCATION_HOLD, self._allocation_hold),
+            SubStep.NODE_SHUTDOWN: self._shutdown,
+            SubStep.NODE_REPLACEMENT: self._replacement,
+            **Rejoin(self._downtime).steps,
+        }
+
+    def _in_service(self, step: SubStep, work: Step) -> Step:
+        """Return a sub-step that needs the whole cluster. It comes again if someone starts a node in the downtime."""
+
+        async def unless_down(ctx: StepContext) -> Outcome:
+            if await self._downtime.in_service():
+                return await work(ctx)
+            known = ctx.evidence_of(step)
+            return Outcome(
+                "Not needed: the downtime has begun.", {key: known[key] for key in _IDENTITY if key in known}
+            )
+
+        return unless_down
+
+    async def _keep_release(self, ctx: StepContext) -> Outcome:
+        """Keep the old release. That may need a download, so it comes while the clients are still there."""
+        if self._downtime.task.plan.keeps is None or self._downtime.changed:
+            return Outcome("Not needed: each node keeps its shard copies.")
+        kept = self._kept()
+        async with self._turn:
+            await self._downtime.journal.keeping(kept)
+        await ctx.report({"waiting_for": f"the host to keep {kept.release}"})
+        ctx.check_lease()
+        await ctx.keeper.keep_release(ctx.node, key=ctx.task_id)
+        return Outcome(f"No shard copy moves. The host keeps {kept.release}, with its plugins and its configuration.")
+
+    def _kept(self) -> Kept:
+        downtime, cluster = self._downtime, self._downtime.context.cluster
+        task, stops = downtime.task, (downtime.rows[node.name, SubStep.NODE_SHUTDOWN] for node in downtime.nodes)
+        return Kept(
+            task_id=task.id,
+            image_id=str(task.plan.keeps),
+            release=f"{cluster.engine}:{task.plan.nodes[0].from_version or cluster.version}",
+            since=downtime.begun(SubStep.NODE_SHUTDOWN) or downtime.context.clock.now(),
+            size_bytes=sum(int(str(row.evidence.get(_KEPT_BYTES, 0))) for row in stops),
+        )
+
+    async def _safety_check(self, ctx: StepContext) -> Outcome:
+        await require_means(ctx)
+        outcome = await safety_check(ctx)
+        self._checked = True
+        return outcome
+
+    async def _allocation_hold(self, ctx: StepContext) -> Outcome:
+        if ctx.node.name != self._first:
+            return Outcome("Replicas wait for all nodes to return.")
+        return await allocation_hold(ctx)
+
+    async def _shutdown(self, ctx: StepContext) -> Outcome:
+        """Stop the node, and keep its data. Once a node has changed, the trees of the first stop stay as they are."""
+        await self._before_first_stop(ctx)
+        stopped = await host_work(ctx.policy).stop(ctx)
+        if self._downtime.task.plan.keeps is None:
+            return stopped
+        if self._downtime.changed:
+            return replace(stopped, evidence={**ctx.evidence_of(SubStep.NODE_SHUTDOWN), **stopped.evidence})
+        await ctx.report({"waiting_for": "the host to keep the data folder"})
+        ctx.check_lease()
+        kept_bytes = await ctx.keeper.keep_data(ctx.node, key=ctx.task_id)
+        return Outcome(
+            f"{stopped.desc} The host keeps its data ({size(kept_bytes)}).",
+            {**stopped.evidence, _KEPT_BYTES: kept_bytes},
+        )
+
+    async def _before_first_stop(self, ctx: StepContext) -> None:
+        """Decide once, for all nodes, whether they may stop. What an earlier run has done may be hours old."""
+        async with self._turn:
+            if self._refusal is not None:
+                raise self._refusal
+            if self._may_stop:
+                return
+            try:
+                if await self._downtime.in_service() and not await _stopped_by_others(ctx):
+                    await self._check_again(ctx)
+            except EngineError:
+                raise
+            except ShardliftError as error:
+                self._refusal = error
+                raise
+            self._may_stop = True
+
+    async def _check_again(self, ctx: StepContext) -> None:
+        if not self._checked:
+            await self._safety_check(ctx)
+            for node in self._downtime.nodes:  # the load balancer may have restarted, and forgotten our changes
+                await traffic_removal(replace(ctx, node=node))
+            await allocation_hold(ctx)
+        await snapshots_end(ctx)
+
+    async def _replacement(self, ctx: StepContext) -> Outcome:
+        journal = self._downtime.journal
+        if ctx.node.name == self._first and self._downtime.task.plan.keeps is not None:
+            kept = await journal.kept()
+            if kept is not None and not kept.size_bytes:  # only now are time and size known
+                await journal.keeping(self._kept())
+        return await node_replacement(ctx)
+
+
+async def _stopped_by_others(ctx: StepContext) -> bool:
+    """Whether an operator has restarted the node as requested, perhaps while Shardlift did not run."""
+    known = ctx.evidence_of(SubStep.SAFETY_CHECK).get("ephemeral_id")
+    return ctx.policy.operated and all(member.ephemeral_id != known for member in await ctx.engine.nodes())

@@ -1,0 +1,132 @@
+"""The two ends of an upgrade with kept files: its rollback, and `finalize`, which frees them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from shardlift.access.audit import note
+from shardlift.access.rights import Right, guarded, needs
+from shardlift.errors import DriverError, EngineError, RefusedError
+from shardlift.execution.backend import Backend
+from shardlift.execution.downtime.rollback import require_same_nodes, rollback_of
+from shardlift.execution.kept_files import free_kept_files
+from shardlift.hosts.at_once import on_each
+from shardlift.hosts.protocol import Keeper, able
+from shardlift.model import Cluster, Health, Kept, SubStep, Task, TaskKind, TaskStatus
+from shardlift.model.task import NEW_IMAGE
+from shardlift.store.leases import Held, despite_late_renewals
+from shardlift.store.store import Store, require_free
+from shardlift.store.way_back import WayBackJournal, add_way_back
+from shardlift.system.clock import Clock
+from shardlift.text.printed import command
+from shardlift.text.readable import some
+
+_LOOKED_AT_MAX = 100
+_CHANGE = SubStep.NODE_REPLACEMENT
+
+
+@dataclass(frozen=True, slots=True)
+class Finalized:
+    """`left`: a line for each host that has not freed its files. The runner tries again."""
+
+    kept: Kept
+    left: tuple[str, ...] = ()
+
+
+@guarded
+@dataclass(frozen=True)
+class WayBack:
+    """Each request takes the upgrade, or any later task of its cluster. `_held` takes a cluster's lease."""
+
+    _store: Store
+    _backend: Backend
+    _clock: Clock
+    _held: Held
+
+    @needs(Right.SEE)
+    async def kept_of(self, task: Task) -> Kept:
+        """Return what the hosts keep. Raises RefusedError if that is nothing, and BusyError while a task runs."""
+        return (await self._found(task))[1]
+
+    @needs(Right.ROLL_BACK)
+    async def rollback(self, task: Task) -> Task:
+        """Verify all nodes and their kept files, and store the rollback. The caller has the operator's confirmation."""
+        note("rollback", project_id=task.project_id, cluster_id=task.cluster_id, task_id=task.id)
+        cluster, kept = await self._found(task)
+        upgrade = await self._store.task(kept.task_id)
+        keeper = able(self._backend.hosts(cluster), Keeper, "roll back")
+        async with self._backend.engine(cluster) as engine:
+            await require_same_nodes(cluster, engine, upgrade.total)
+        try:
+            await on_each(cluster.nodes, lambda node: keeper.verify_kept(node, key=kept.task_id))
+        except DriverError as error:
+            raise RefusedError(
+                f"cluster {cluster.name} cannot roll back: {error.message}", remedy=error.remedy
+            ) from None
+        version = str(self._backend.target(cluster, upgrade.image_id).version)
+        back = rollback_of(upgrade, cluster, version, self._clock.now())
+        await add_way_back(self._store.database, back)
+        note("rollback", task_id=back.id)
+        return await self._store.task(back.id)
+
+    @needs(Right.RUN_TASKS)
+    async def finalize(self, task: Task) -> Finalized:
+        """End the way back, and free the kept files. Raises RefusedError while they may be the only good data."""
+        note("finalize", project_id=task.project_id, cluster_id=task.cluster_id, task_id=task.id)
+        cluster, kept = await self._found(task)
+        if problem := await self._needs_files(cluster):
+            rollback = command("shardlift task rollback {}", cluster.name)
+            raise RefusedError(
+                f"cluster {cluster.name} may still need its kept files: {problem}",
+                remedy=f"repair the cluster, then try again; or return to {kept.release} with `{rollback}`",
+            )
+
+        async def attempt() -> tuple[str, ...]:
+            async with self._held(cluster.id) as lease:
+                journal = WayBackJournal(self._store.database, lease)
+                await journal.give_up_kept(idle=True)
+                return await free_kept_files(journal, self._backend.hosts(cluster), cluster)
+
+        return Finalized(kept, await despite_late_renewals(attempt))
+
+    async def _needs_files(self, cluster: Cluster) -> str | None:
+        try:
+            async with self._backend.engine(cluster) as engine:
+                health, members = await engine.health(), await engine.nodes()
+        except EngineError as error:
+            return f"it does not answer ({error.message})"
+        if len(releases := sorted({f"{member.engine}:{member.version}" for member in members})) > 1:
+            return f"its nodes run {some(releases)}"
+        return "it is red" if health.status is Health.RED else None
+
+    async def _found(self, task: Task) -> tuple[Cluster, Kept]:
+        cluster = await self._store.cluster(task.cluster_id)
+        _, tasks = await self._store.tasks(cluster.id, limit=_LOOKED_AT_MAX)
+        if cluster.kept is None:
+            raise _nothing_kept(cluster, next((one for one in tasks if one.kind in NEW_IMAGE), None))
+        order = [one.id for one in tasks]
+        if cluster.kept.task_id in order and task.id not in order[: order.index(cluster.kept.task_id) + 1]:
+            raise RefusedError(
+                f"the kept files of cluster {cluster.name} belong to a later upgrade than task {task.id}",
+                remedy=f"if you mean that one, name the cluster or the task {cluster.kept.task_id}",
+            )
+        require_free(cluster)
+        return cluster, cluster.kept
+
+
+def _nothing_kept(cluster: Cluster, last: Task | None) -> RefusedError:
+    """`last`: the newest task that has given its nodes another image."""
+    remedy = "a snapshot from before the upgrade leads back, into a new cluster: see `shardlift docs way-back`"
+    if last is None:
+        why, remedy = "Shardlift has not upgraded it", "an upgrade with --downtime keeps them"
+    elif last.kind is TaskKind.ROLLING_BACK and last.status is TaskStatus.SUCCESS:
+        why, remedy = "it has rolled back already, and that has freed them", "there is nothing left to do"
+    elif not last.plan.downtime:
+        why = "a rolling upgrade keeps none"
+    elif last.kind is TaskKind.UPGRADING and last.plan.keeps is None:
+        why = "its upgrade could keep none, and relies on a snapshot"
+    elif last.kind is TaskKind.UPGRADING and not any(row.begin for row in last.steps if row.order == _CHANGE):
+        why, remedy = "its upgrade has changed no node", "there is nothing to undo"
+    else:
+        why = "`shardlift task finalize` has freed them"
+    return RefusedError(f"cluster {cluster.name} has no kept files: {why}", remedy=remedy)
