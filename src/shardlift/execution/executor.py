@@ -387,12 +387,7 @@ class Executor:
         self._rows[plan.name, step] = replace(row, status=StepStatus.RUNNING, begin=begin)
         try:
             self._observer(Event("begun", plan.name, step))
-            outcome = None
-            if self._downtime is None:  # its sub-steps know themselves what to repeat or leave out
-                if resuming:
-                    await self._repeat_checks(ctx, step)
-                outcome = await self._retry(lambda: self._resume_state.nothing_to_protect(plan.name, step))
-            outcome = outcome or await self._retry(lambda: self._steps[step](ctx))
+            outcome = await self._act(ctx, step, resuming=resuming)
         except (FencedError, StoreError, AbortedError, SuspendedError):
             raise
         except ShardliftError as error:
@@ -411,6 +406,14 @@ class Executor:
         self._observer(Event("acted", plan.name, step))
         await self._journal_success(plan.name, step, outcome)
         self._observer(Event("journaled", plan.name, step))
+
+    async def _act(self, ctx: StepContext, step: SubStep, *, resuming: bool) -> Outcome:
+        if self._downtime is None:  # its sub-steps know themselves what to repeat or leave out
+            if resuming:
+                await self._repeat_checks(ctx, step)
+            if skipped := await self._retry(lambda: self._resume_state.nothing_to_protect(ctx.node.name, step)):
+                return skipped
+        return await self._retry(lambda: self._steps[step](ctx))
 
     async def _is_unreachable(self, error: ShardliftError) -> bool:
         """Whether to try later instead of failing: a host reboots, or this process cannot reach it or the cluster."""

@@ -87,8 +87,8 @@ class Cluster:
     """One cluster with its nodes, in node order. `busy_with` is the kind of its unfinished task, None when idle.
 
     `traffic_hook`: what may be shown of it (`TrafficHook.document`), None when it has none. `access`: how to reach an
-    adopted cluster (`model.Access`), encrypted. `site`: only processes of this site reach its hosts. `kept`: None unless
-    its hosts keep what a rollback needs.
+    adopted cluster (`model.Access`), encrypted. `site`: only processes of this site reach its hosts. `kept`: None
+    unless its hosts keep what a rollback needs.
     """
 
     id: str

@@ -30,11 +30,9 @@ async def after_failure(downtime: Downtime, ctx: StepContext) -> AfterFailure:
         await downtime.journal.give_up_kept()  # a retry keeps all anew
     if task.policy.operated or task.plan.automatic or downtime.begun(SubStep.NODE_SHUTDOWN) is None:
         return AfterFailure()
-    if task.kind is TaskKind.REBOOTING and downtime.done(SubStep.PLUGIN_INSTALLATION):
-        return AfterFailure()
-    if not downtime.changed:
+    if not downtime.changed and not downtime.done(SubStep.PLUGIN_INSTALLATION):
         return AfterFailure(await _start_again(downtime, ctx))
-    if downtime.rolls_back:
+    if task.kind is not TaskKind.UPGRADING:
         return AfterFailure()
     if task.plan.keeps is None or not await downtime.journal.kept():
         return AfterFailure(("no files are kept, so only a snapshot leads back to the old version",))

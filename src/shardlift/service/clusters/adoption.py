@@ -290,7 +290,7 @@ class Adoption:
         if cluster.kept is not None:
             raise RefusedError(
                 f"the hosts of {cluster.name} keep {cluster.kept.release} and its data, and only Shardlift frees them",
-                remedy=f"run `{command('shardlift task finalize {}', cluster.name)}`; if the hosts are gone, {by_force}",
+                remedy=f"run `{command('shardlift task finalize {}', cluster.name)}`; if they are gone, {by_force}",
             )
         if changes := await Journal(self._store.database, lease).open_changes():
             keys = ", ".join(sorted({change.key or "files on its hosts" for change in changes}))
