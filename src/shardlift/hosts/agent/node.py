@@ -113,6 +113,10 @@ class NodeAgent(ABC):
         """Return the last lines of the engine's log, and then those of the journal."""
         return tuple((await self._call("log", unit, str(lines))).decode(errors="replace").splitlines())
 
+    async def ask(self, *words: str, timeout_s: float = _CALL_S) -> Answer:
+        """Run a verb that has no method of its own."""
+        return Answer(await self._call(*words, timeout_s=timeout_s))
+
     async def as_user(self, argv: Sequence[str], stdin: bytes = b"") -> Completed:
         """Run a command beside the agent, as the user that logs in."""
         return await self._heard(lambda: self.host.run(argv, stdin=stdin, timeout_s=_CALL_S))

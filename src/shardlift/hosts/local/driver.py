@@ -15,7 +15,7 @@ from typing import TypeVar
 from shardlift.config.home import open_folder, path_part
 from shardlift.config.settings import Settings
 from shardlift.errors import DriverError
-from shardlift.hosts.agent.driver import AgentDriver
+from shardlift.hosts.agent.keeper import AgentKeeper
 from shardlift.hosts.agent.node import UnitState
 from shardlift.hosts.configuration.translate import translate_created
 from shardlift.hosts.local import addresses, guarded, jvm, render
@@ -35,7 +35,7 @@ _SETTINGS = {yml_name(kind): kind for kind in EngineKind}
 _DELETED_S = 1800
 
 
-class LocalDriver(AgentDriver, Provisioner):
+class LocalDriver(AgentKeeper, Provisioner):
     """Lays out the folder of each node, and gives it an engine and a disk. The host agent does the rest."""
 
     by_hand = False

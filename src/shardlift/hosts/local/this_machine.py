@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from shardlift.errors import DriverError
-from shardlift.hosts.agent.node import Answer, NodeAgent, joined
+from shardlift.hosts.agent.node import NodeAgent, joined
 from shardlift.hosts.protocol import Completed
 
 T = TypeVar("T")
@@ -65,11 +65,7 @@ class ThisMachine:
 class FolderAgent(NodeAgent):
     """Calls the verbs of `shell/folder.sh`. The unit of a node is the path of its folder."""
 
-    async def ask(self, *words: str, timeout_s: float = 60) -> Answer:
-        """Run one of the verbs that only such nodes have."""
-        return Answer(await self._call(*words, timeout_s=timeout_s))
-
     async def _run(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> Completed:
         # The engine's user can read the environment of what runs in its name, and ours may have secrets.
-        agent = ("/usr/bin/env", "-i", "/bin/sh", "-c", joined("files", "folder").decode(), "shardlift-host")
+        agent = ("/usr/bin/env", "-i", "/bin/sh", "-c", joined("files", "kept", "folder").decode(), "shardlift-host")
         return await self.host.run([*agent, *words], stdin=stdin, timeout_s=timeout_s)

@@ -14,8 +14,9 @@ from pathlib import Path
 
 from shardlift.errors import DriverError, NotFoundError
 from shardlift.hosts.activity import doing
-from shardlift.hosts.agent.driver import LOOK_S, AgentDriver
-from shardlift.hosts.agent.node import UnitState, now_s
+from shardlift.hosts.agent.driver import LOOK_S
+from shardlift.hosts.agent.keeper import AgentKeeper
+from shardlift.hosts.agent.node import Answer, UnitState, now_s
 from shardlift.hosts.agent.systemd import PART_BYTES, HostAgent, JobState
 from shardlift.hosts.at_once import on_each
 from shardlift.hosts.configuration.change import Change
@@ -39,7 +40,7 @@ _RELEASES = frozenset({"deb", "rpm", "tar"})
 _PROPOSED = (".dpkg-dist", ".rpmnew")
 
 
-class Units(AgentDriver, Revertible):
+class Units(AgentKeeper, Revertible):
     """The nodes of one cluster. `units`: the systemd unit of each node, by its name.
 
     `agent_of` returns the agent of the host with this address.
@@ -63,6 +64,7 @@ class Units(AgentDriver, Revertible):
         self._images = images
         self._defaults: dict[tuple[str, Version, str], bytes] = {}  # files as releases bring them, by node
         self._kinds: dict[str, str] = {}  # deb, rpm or archive, by node
+        self._turns = defaultdict[str, asyncio.Lock](asyncio.Lock)  # a host installs for one node at a time
 
     async def inspect(self, nodes: Collection[Node], rehearse: Image | None = None) -> Mapping[str, HostReport]:
         """Inspect all hosts at once. Nodes that share a host have their rehearsals in turn."""
@@ -266,7 +268,12 @@ class Units(AgentDriver, Revertible):
             await self.agent(node).empty(key, self.unit(node))
         if self._has(node, image):
             return fresh_data
-        return await self._install(node, str(image.engine), str(image.version), key)
+        install = partial(self._install, node, str(image.engine), str(image.version), key)
+        async with self._turns[node.address]:
+            is_new = await install()
+            if sum(one.address == node.address for one in self._nodes) > 1:
+                await install()  # after a crash, the first one may only have waited for that of a neighbour
+        return is_new
 
     async def _install(self, node: Node, package: str, version: str, key: str) -> bool:
         """Install a version that is on the host, and return whether it is new there. After a reboot, begin again."""
@@ -347,6 +354,26 @@ class Units(AgentDriver, Revertible):
         await self._install(node, package, version, key)
         await self.start(node)
         return f"{package}:{version}"
+
+    def _need_package(self, answer: Answer) -> None:
+        for kind, package, version in answer.rows("lacks"):
+            if self._images.extras.find(f"{package}:{version}", kind) is None:
+                raise DriverError(
+                    f"no package source of this host has {package} {version}, which it runs now",
+                    remedy=f"add the source of that version, or give Shardlift its {kind}: `shardlift image add FILE`",
+                )
+
+    async def keep_release(self, node: Node, *, key: str) -> None:
+        """If the host does not have its package any more, bring it there first."""
+        async with self._turns[node.address]:
+            for kind, package, version in (await self._kept("keep", key, node, "release")).rows("lacks"):
+                await self.stage(node, kind, package, version)
+                if (await self._kept("keep", key, node, "release")).rows("lacks"):
+                    raise DriverError(f"{package}:{version} is gone from {node.name} again", remedy="retry")
+
+    async def return_to_kept(self, node: Node, *, key: str, attempt: str) -> None:
+        async with self._turns[node.address]:
+            await super().return_to_kept(node, key=key, attempt=attempt)
 
     def _has(self, node: Node, image: Image) -> bool:
         """Whether the node has run this very release before. Then no package has to change."""

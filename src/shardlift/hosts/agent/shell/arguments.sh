@@ -61,6 +61,8 @@ valid_folder() {
     case $1 in *[!A-Za-z0-9/_.@-]* | */../* | */..) wrong FOLDER "$1" "use letters, digits and /_.@-" ;; esac
 }
 
+valid_part() { case $1 in release | data) ;; *) wrong WHAT "$1" "say release or data" ;; esac }
+
 valid_choice() { case $1 in yes | no) ;; *) wrong CHOICE "$1" "say yes or no" ;; esac }
 
 valid_count() { # LINES or PID

@@ -10,6 +10,7 @@ export PATH LC_ALL TZ
 umask 077
 SHA256='command -v sha256sum >/dev/null || sha256sum() { shasum -a 256; }'
 eval "$SHA256"
+patience_s= # how long a command of the service user may take, if longer than usual
 PART_BYTES=16777216 # of a file that Shardlift sends or reads
 
 fail() { # CAUSE REMEDY [CODE]
@@ -58,19 +59,23 @@ is_backup_due() { # Until Shardlift changes something, a person's last edit belo
         as_engine test -e "$conf/opensearch.yml" -o -e "$conf/elasticsearch.yml"
 }
 
+save_configuration() { # as the file `saved`
+    case $(tar --version 2>&1) in *'(GNU tar)'*) set -- --ignore-failed-read ;; esac
+    as_engine tar -C "$conf" "$@" -cf - . 2>/dev/null >"$saved.new" && sync "$saved.new" || {
+        rm -f "$saved.new"
+        room "$task" 104857600 "the backup"
+        fail "the user $user cannot read $conf, or it is too large for a backup" \
+            "let this user read the configuration, and move all other files out of it"
+    }
+    mv "$saved.new" "$saved"
+}
+
 backup() {
     describe
     mkdir -p "$task/$unit"
     saved=$task/$unit/config.tar
     if is_backup_due; then
-        case $(tar --version 2>&1) in *'(GNU tar)'*) set -- --ignore-failed-read ;; esac
-        as_engine tar -C "$conf" "$@" -cf - . 2>/dev/null >"$saved.new" && sync "$saved.new" || {
-            rm -f "$saved.new"
-            room "$task" 104857600 "the backup"
-            fail "the user $user cannot read $conf, or it is too large for a backup" \
-                "let this user read the configuration, and move all other files out of it"
-        }
-        mv "$saved.new" "$saved"
+        save_configuration
         remember
     fi
     names=$(tar -tf "$saved") || fail "the backup $saved is damaged" "delete it, then retry"

@@ -1,6 +1,7 @@
 # --- a node without systemd: a folder with a pid file, as `cluster create` makes it (layout.py).
 # The folder stands in the place of UNIT. Shardlift runs this part with its own rights, and never installs it for sudo:
-# it trusts its arguments. Besides process, stop, kill, log, plugins, backup, read, saved and write, it has:
+# it trusts its arguments. Besides process, stop, kill, log, plugins, backup, read, saved, write and the verbs of
+# kept.sh, it has:
 #
 #     start FOLDER IMAGE NAME=VALUE ... PROGRAM ...   start the engine unless it runs, and answer like `process`
 #     remove KEY FOLDER NAME                          delete a configuration file
@@ -22,7 +23,7 @@ become() { # FOLDER: if we are root, work as its owner. While a node changes its
 }
 
 # shellcheck disable=SC2086 # several words
-as_engine() { if test -z "$identity"; then "$@"; else timeout 30 $identity "$@"; fi 9>&-; }
+as_engine() { if test -z "$identity"; then "$@"; else timeout "${patience_s:-30}" $identity "$@"; fi 9>&-; }
 
 as_writer() { shift && as_engine "$@"; }
 
@@ -177,6 +178,7 @@ start() { # IMAGE NAME=VALUE ... PROGRAM ...
     image=$1 console=$node/console.log && shift
     look
     test "$pid" = 0 || return 0
+    need_whole
     exec 8>>"$node/run/lock" # the engine inherits it, so it never starts twice, whatever has happened to pid.json
     flock -n 8 || fail "a process that its engine left behind still holds $node/run/lock" \
         "find the process with fuser, end it, then retry"
@@ -225,6 +227,10 @@ new_data() { # FOLDER of a node
     test -z "$identity" || must chown "$user:$group" "$1/data"
 }
 
+link_engine() { # ENGINE: by one rename, so that there always is one
+    must ln -sfn "$1" "$node/run/engine" && must mv -f "$node/run/engine" "$node/"
+}
+
 switch() { # ENGINE true|false
     need_stopped
     changed=
@@ -233,8 +239,8 @@ switch() { # ENGINE true|false
         new_data "$node" && set_done fresh_data_for
         changed=yes
     fi
-    if test "$(readlink "$home")" != "$1"; then # one rename, so that there always is an engine
-        must ln -sfn "$1" "$node/run/engine" && must mv -f "$node/run/engine" "$node/"
+    if test "$(readlink "$home")" != "$1"; then
+        link_engine "$1"
         changed=yes
     fi
     test -z "$changed" || note switch "\"key\": \"$key\", \"image\": \"${1##*/}\", \"fresh_data\": $2"
@@ -267,13 +273,40 @@ discard() { # rm follows no link, whatever the engine's user does meanwhile
     note discard "\"key\": \"$key\""
 }
 
+# --- what it keeps for its return. Its engine stays among the images, where nothing deletes one.
+
+data_folders() { printf '%s\n' "$node/data"; }
+
+engine_mark() { readlink "$home"; }
+
+recall() { become "$node/data"; }
+
+keep_engine() { need_keepable; }
+
+need_kept_engine() {
+    test -d "$(cat "$task/mark")/bin" ||
+        fail "the old engine $(cat "$task/mark") is gone" "unpack it again with: shardlift image pull; then retry"
+}
+
+keep_down() { :; } # only `start` starts it
+
+return_engine() {
+    return_configuration
+    link_engine "$(cat "$task/mark")"
+    sync -f "$node"
+    note return "\"key\": \"$key\""
+}
+
 main() {
     verb=$1 key= && shift
-    case $verb in backup | saved | write | remove | switch | take | discard) key=$1 && shift ;; esac
+    case $verb in backup | saved | write | remove | switch | take | discard | keep | verify | untouched | return | free)
+        key=$1 && shift
+        ;;
+    esac
     node=$1 name=${2-} && shift
-    home=$node/engine conf=$node/config kind=archive task=$node/backups/$key unit=node
+    home=$node/engine conf=$node/config kind=archive task=$node/backups/$key unit=node KEPT=$node/kept
     cd / || exit
-    case $verb in start | stop | kill | backup | write | remove | switch | take) take_turn ;; esac
+    case $verb in start | stop | kill | backup | write | remove | switch | take | keep | return) take_turn ;; esac
     case $verb in
     process) look && answer ;;
     start) start "$@" && answer ;;
@@ -283,6 +316,11 @@ main() {
     brought) home=$node identity= && plugins ;;
     plugins) describe && plugins ;;
     backup) trap '' XFSZ && ulimit -f $BACKUP_BLOCKS && backup ;;
+    keepable) open_kept && recall && need_keepable ;;
+    keep) open_kept && "keep_$1" ;;
+    verify | untouched) open_kept && "$verb" ;;
+    return) open_kept && return_to_kept "$1" ;;
+    free) open_kept && free_kept ;;
     read) read_file ;;
     saved) saved_file ;;
     write) describe && write_file "$2" ;;

@@ -25,6 +25,8 @@ ConditionPathExists=!$(guard)
 # The package is whole if this file ends with the line "complete". If not, first install the package again.
 #
 END
+    ! has_marker down || printf '# %s\n' "This node returns to its old version. Without that line, a part of its data may be" \
+        "in the folder shardlift-kept-* of its data folder: do not start it, and let Shardlift retry the rollback." ""
     # The indent keeps each line of a note a comment, and apart from the mark of a complete package.
     newest=$(set +f && ls -t "$STATE"/tasks/*/"$unit/note" 2>/dev/null | head -n 1)
     test -z "$newest" || sed 's/^/#  /' "$newest"
@@ -49,6 +51,7 @@ is_guarded() { case " $(show DropInPaths) " in *" $(guard) "*) ;; *) false ;; es
 is_complete() { grep -qsx '# complete' "$(guard)"; }
 
 need_complete() {
+    need_whole
     ! test -e "$(guard)" || is_complete ||
         fail "the package of $unit is not completely installed" \
             "wait for the end of the installation, or repeat it, which repairs the package"
@@ -56,7 +59,7 @@ need_complete() {
 
 guard_off() {
     file=$(guard)
-    test -e "$file" || return 0
+    test -e "$file" && ! has_marker down || return 0
     rm -f "$file" "$file.new"
     rmdir "${file%/*}" 2>/dev/null
     systemctl daemon-reload

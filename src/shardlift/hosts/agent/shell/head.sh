@@ -40,8 +40,14 @@
 #                                           standard input names; the engine stays down until `start`
 #     enabled KEY UNIT yes|no               whether the node lives on this host from now on, also after a reboot
 #     empty KEY UNIT, discard KEY UNIT      put the data of the stopped node aside, and delete them later
+#     keepable UNIT                         fail if the node's data cannot be kept; name its package if no source has it
+#     keep KEY UNIT release|data            keep engine and configuration, or the data of the stopped node, until `free`
+#     verify KEY UNIT                       fail unless all that is kept is whole and unchanged
+#     untouched KEY UNIT                    whether no engine has opened a shard copy since its data were kept
+#     return KEY UNIT SHA256                give the stopped node all that is kept, once for each such name of an attempt
+#     free KEY UNIT                         delete all that is kept, and the newer data that `return` has put aside
 #     log UNIT LINES                        last lines of the engine's log and of the journal
-#     tidy KEY                              remove all that the verbs above have left on the host
+#     tidy KEY                              remove all that the verbs above have left on the host, but nothing that is kept
 
 # Not /var/lib/shardlift: a Shardlift server that runs as root on this host has its database there.
 STATE=/var/lib/shardlift-host PACKAGES=/var/lib/shardlift-host/packages

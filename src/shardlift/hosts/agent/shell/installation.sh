@@ -24,6 +24,7 @@ start() {
     describe_folders
     test "$load" != masked || fail "$unit is masked" "run: systemctl unmask $unit && systemctl unmask --runtime $unit"
     need_complete
+    find "$KEPT" -maxdepth 2 -name "$unit.down" -delete 2>/dev/null
     guard_off
     resume_analyzer
     test "$(show NeedDaemonReload)" != yes || systemctl daemon-reload
@@ -105,6 +106,7 @@ need_stopped() {
 install_package() {
     describe
     need_backup
+    need_whole
     format=${kind%% *}
     case $kind in "deb $package" | "rpm $package" | archive*) ;; *)
         fail "$unit does not belong to the package $package, but to: $kind" \
@@ -326,8 +328,9 @@ upgrade_keystore() { # Root runs no program of the engine. So the engine's user 
     return $code
 }
 
-unpack() { # not apt and dnf: these repair a half installed package, and run no hooks of other programs
-    test "$(installed_version) $(package_state)" != "$version installed" || return 0
+unpack() { test "$(installed_version) $(package_state)" = "$version installed" || run_installer; }
+
+run_installer() { # not apt and dnf: these repair a half installed package, and run no hooks of other programs
     case $format in
     deb) set -- dpkg --force-confold -i ;;
     rpm) set -- rpm -U --oldpackage --replacepkgs ;;

@@ -10,7 +10,7 @@ main() {
     case $verb in
     version | rehearse-network) count $# 0 ;;
     find) count $# 1 && valid_count PID "$1" ;;
-    inspect | startable | process | installed | plugins | stop | kill | start | neighbours | footprint) count $# 1 && valid_unit "$1" ;;
+    inspect | startable | process | installed | plugins | stop | kill | start | neighbours | footprint | keepable) count $# 1 && valid_unit "$1" ;;
     log) count $# 2 && valid_unit "$1" && valid_count LINES "$2" ;;
     stage | staged) count $# 2 && valid_package "$1" "$2" ;;
     receive) count $# 4 && valid_package "$1" "$2" && valid_file "$3" && valid_count PART "$4" ;;
@@ -19,6 +19,9 @@ main() {
     rehearse) count $# 3 && valid_unit "$1" && valid_package "$2" "$3" ;;
     installing | tidy) count $# 1 && valid_key "$1" ;;
     backup | revert | finish | reboot | rebooted | pack | empty | discard) count $# 2 && valid_key "$1" && valid_unit "$2" ;;
+    verify | untouched | free) count $# 2 && valid_key "$1" && valid_unit "$2" ;;
+    keep) count $# 3 && valid_key "$1" && valid_unit "$2" && valid_part "$3" ;;
+    return) count $# 3 && valid_key "$1" && valid_unit "$2" && valid_digest "$3" ;;
     packed) count $# 4 && valid_key "$1" && valid_unit "$2" && valid_digest "$3" && valid_count PART "$4" ;;
     note) count $# 3 && valid_key "$1" && valid_unit "$2" && valid_digest "$3" ;;
     survey) count $# 2 && valid_address "$1" && valid_folder "$2" ;;
@@ -45,6 +48,10 @@ main() {
     survey) survey "$1" "$2" ;;
     packed) packed "$3" "$4" ;;
     enabled) enabled "$3" ;;
+    keep) open_kept && "keep_$3" ;;
+    verify | untouched) open_kept && "$verb" ;;
+    return) open_kept && return_unit "$3" ;;
+    free) open_kept && free_unit ;;
     packaged) packaged_file ;;
     read) read_file ;;
     saved) saved_file ;;

@@ -219,7 +219,7 @@ empty() { # The service user does this in its own folders. A data folder is ofte
     need_stopped
     for folder in $(data_folders); do
         as_engine sh -c 'cd "$1" && mkdir -p "$2" &&
-            find . -mindepth 1 -maxdepth 1 ! -name "$2" ! -name lost+found -exec mv -t "$2" {} +' sh "$folder" ".old-$key" ||
+            find . -mindepth 1 -maxdepth 1 ! -name "$2" ! -name lost+found ! -name "shardlift-kept-*" -exec mv -t "$2" {} +' sh "$folder" ".old-$key" ||
             fail "the data in $folder cannot be put aside" "check the rights there"
     done
     : >"$task/$unit/emptied"

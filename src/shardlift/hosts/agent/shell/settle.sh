@@ -210,7 +210,9 @@ unhold() {
     esac
 }
 
-has_shards() { test -n "$(as_engine find -H "$1" -path '*/indices/*/[0-9]*' -print -quit 2>/dev/null)"; } # FOLDER
+has_shards() { # FOLDER; kept data count too
+    test -n "$(as_engine find -H "$1" '(' -path '*/indices/*/[0-9]*' -o -name 'shardlift-kept-*' ')' -print -quit 2>/dev/null)"
+}
 
 unsettle() { # The node has not stayed on this host: leave it as it was. But a shard copy could be the only one.
     here=$task/$unit

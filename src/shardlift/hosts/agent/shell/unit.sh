@@ -18,7 +18,7 @@ identity() { test "$user" = root || echo "setpriv --reuid $user --regid $group -
 
 as_engine() { # run a command as the service user; the time limit is for FIFOs that this user could put there
     # shellcheck disable=SC2046 # several words
-    timeout 300 $(identity) "$@"
+    timeout "${patience_s:-300}" $(identity) "$@"
 }
 
 environment_files() { show EnvironmentFiles | sed -n 's/^\(\/[^ ]*\).*/\1/p'; }

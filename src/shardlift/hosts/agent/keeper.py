@@ -1,0 +1,65 @@
+"""Keeps what the old version needs, and returns to it, through the host agent. `shell/kept.sh` does the work."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Mapping
+
+from shardlift.config.home import path_part
+from shardlift.errors import DriverError
+from shardlift.hosts.activity import doing
+from shardlift.hosts.agent.driver import AgentDriver
+from shardlift.hosts.agent.node import Answer
+from shardlift.hosts.at_once import on_each
+from shardlift.hosts.protocol import HostUnreachableError, Keeper
+from shardlift.model import Node
+
+_ASKED_S = 600.0
+_WORKED_S = 3600.0
+
+
+class AgentKeeper(AgentDriver, Keeper):
+    """A `Keeper` for nodes of both kinds: systemd units, and folders on this machine."""
+
+    async def keep_problems(self, nodes: Collection[Node]) -> Mapping[str, str]:
+        async def problem(node: Node) -> str:
+            try:
+                with doing(node.name, "looks whether it can keep the old version"):
+                    self._need_package(await self.agent(node).ask("keepable", self.unit(node), timeout_s=_ASKED_S))
+            except HostUnreachableError:
+                raise
+            except DriverError as error:
+                return f"{error.message.removeprefix(f'{self.agent(node).host.name}: ')}; {error.remedy}"
+            return ""
+
+        return {node.name: text for node, text in zip(nodes, await on_each(nodes, problem), strict=True) if text}
+
+    def _need_package(self, answer: Answer) -> None:
+        """Raise DriverError if the host lacks its present package, and Shardlift cannot send it."""
+
+    async def keep_release(self, node: Node, *, key: str) -> None:
+        await self._kept("keep", key, node, "release")
+
+    async def keep_data(self, node: Node, *, key: str) -> int:
+        return int((await self._kept("keep", key, node, "data")).text("bytes"))
+
+    async def verify_kept(self, node: Node, *, key: str) -> None:
+        await self._kept("verify", key, node)
+
+    async def data_untouched(self, node: Node, *, key: str) -> bool:
+        return (await self._kept("untouched", key, node)).text("untouched") == "yes"
+
+    async def return_to_kept(self, node: Node, *, key: str, attempt: str) -> None:
+        words = ("return", key, node, hashlib.sha256(attempt.encode()).hexdigest())
+        try:
+            await self._kept(*words)
+        except HostUnreachableError:  # the installation may have used up the agent's patience with a reboot
+            await self._kept(*words)
+
+    async def free_kept(self, node: Node, *, key: str) -> None:
+        await self._kept("free", key, node)
+
+    async def _kept(self, verb: str, key: str, node: Node, *words: str) -> Answer:
+        """Run a verb. Its key also names the node, so no node ever gets the files of another."""
+        own = f"{path_part(key, 'key')}-{hashlib.sha256(node.id.encode()).hexdigest()[:8]}"
+        return await self.agent(node).ask(verb, own, self.unit(node), *words, timeout_s=_WORKED_S)

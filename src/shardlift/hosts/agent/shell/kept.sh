@@ -1,0 +1,320 @@
+# --- what the old version needs after an upgrade with a downtime, and the return to it. This part needs GNU's programs.
+# Each kind of node has its own KEPT, data_folders, engine_mark, need_stopped, recall, keep_engine, keep_down and
+# return_engine.
+#
+# Only root can write to KEPT/KEY:
+#     release/          the engine and its configuration, with the digest of each file
+#     data/             what each tree has. The trees count only while this folder exists
+#     folders           the data folders that may have a tree
+#     UNIT.returning    a return has begun, and is not complete
+#     returned          the last attempt that is complete
+# Each data folder has shardlift-kept-KEY, where only the service user works:
+#     tree/             the kept data, which nothing ever changes
+#     next/             a tree that is not whole yet, or waits for its place
+#     newer.*/          the data that a return has found
+
+# All that engines know of their cluster and its shards. Other names stay as they are: heap dumps, logs, repositories.
+DATA_NAMES='nodes _state indices node.lock snapshot_cache'
+FOR_DATA="for name in $DATA_NAMES; do"
+PRESENT=$FOR_DATA' ! test -e $name && ! test -L $name || set -- "$@" $name; done'
+CACHE=shared_snapshot_cache # it can fill its disk, and an engine forgets its content at each start
+# Lucene never changes such a file. Engines rewrite others in place, such as translog.ckp.
+LINKED='$1 ~ /^(nodes\/0\/)?indices\/[^\/]+\/[0-9]+\/index\/[^\/]+$/ && $1 !~ /\/write\.lock$/'
+
+open_kept() { keeping=$KEPT/$key trees=shardlift-kept-$key task=$KEPT/$key/release patience_s=1800; }
+
+lock_kept() { # a verb goes on if its caller is lost, and the next one waits for it
+    trap : HUP PIPE
+    exec 6<"$keeping" && flock -w $patience_s 6 ||
+        fail "another agent still works on $keeping" "see which with ps, wait for its end, then retry"
+}
+
+within() { as_engine sh -c 'umask 027 && cd "$1" && shift && exec "$@"' sh "$@"; } # FOLDER COMMAND ...
+
+each_folder() { # LIST FUNCTION: call it with `data` and its `place` in the list, until it fails
+    place=0
+    while IFS= read -r data <&5; do
+        place=$((place + 1))
+        "$2" 5<&- || return
+    done 5<"$1"
+}
+
+durable() { cat >"$1.new" && sync "$1.new" && mv -T "$1.new" "$1" && sync "${1%/*}"; } # FILE: write standard input there
+
+cannot() { # WHAT OUTPUT FOLDER
+    case $2 in *'o space left'* | *'uota exceeded'*)
+        fail "the disk at $3 is too full to $1" "free some space there, but leave $trees alone; then retry"
+        ;;
+    esac
+    fail "the agent cannot $1: $(printf '%s\n' "${2:-a write has failed}" | head -n 1)" "check the disk and the rights at $3, then retry"
+}
+
+# --- trees
+
+listing() { # FOLDER: print path, type, size and time of the data in it. After an error, it equals no whole listing.
+    {
+        within "$1" sh -c "$PRESENT"'
+            test $# = 0 || find "$@" -type d -printf "%p\td\n" -o ! -name '$CACHE' -printf "%p\t%y\t%s\t%T@\n"' </dev/null ||
+            echo "$1 (unreadable)"
+    } | sort
+}
+
+named() { awk -F '\t' "$2"' { print $1 }' "$1"; } # LISTING CONDITION
+
+digests() { # FOLDER LISTING: of the copies. To read Lucene's files would take hours, and they have checksums inside.
+    named "$2" "\$2 == \"f\" && !($LINKED)" | within "$1" xargs -r -d '\n' sha256sum --
+}
+
+shard_files() { awk -F '\t' '{ sub(/^nodes\/0\//, "") } $2 != "d" && $2 != "f" || /^indices\/[^\/]+\/[0-9]+[\/\t]/' | sort; }
+
+next_tree() { # FOLDER LISTING: make `next` of the present data folder from this one
+    next=$data/$trees/next
+    as_engine rm -rf -- "$next" && within "$data" mkdir -p "$trees/next" &&
+        named "$2" '$2 == "d"' | within "$next" xargs -r -d '\n' mkdir -p -- &&
+        named "$2" "\$2 == \"f\" && $LINKED" | within "$1" xargs -r -d '\n' cp -l --parents -t "$next" -- &&
+        named "$2" "\$2 == \"f\" && !($LINKED)" |
+        within "$1" xargs -r -d '\n' cp --preserve=timestamps --parents -t "$next" -- || return
+    listing "$next" | cmp -s - "$2" || { echo "its files have changed meanwhile" && false; }
+}
+
+UNFIT='test -d _state || test -d nodes/0/_state || { echo empty && exit; }
+test ! -e nodes/1 || { echo shared && exit; }
+'$PRESENT'
+find "$@" ! -type d ! -type f -printf "odd %p\n" -quit -o -type d -printf "%D\n" -o ! -writable ! -user "$(id -u)" \
+    -printf "foreign %p\n" -quit 2>/dev/null | grep -vx "$(stat -c %d .)" | head -n 1
+probe=.shardlift-probe.$$
+touch $probe || exit
+ln $probe $probe.link 2>/dev/null || echo unlinked
+rm -f $probe $probe.link'
+
+need_fit() { # the data folder: a tree there would have all of it
+    found=$(within "$data" sh -c "$UNFIT" 2>&1 </dev/null) || cannot "keep the data of $data" "$found" "$data"
+    case $found in
+    '') ;;
+    empty) fail "$data has no data of a node" "let path.data in the node's settings name the folders that it uses" ;;
+    shared) fail "$data has the data of several nodes" "give each node a folder of its own, and remove nodes/1" ;;
+    unlinked) fail "the file system of $data has no hard links" "move the data to one that has, such as ext4 or XFS" ;;
+    odd*) fail "$data/$(echo "${found#odd }" | head -n 1) is a link or a special file" "let path.data name the real folder" ;;
+    foreign*) fail "$data/$(echo "${found#foreign }" | head -n 1) belongs to another user" "give it to the user $user" ;;
+    *) fail "a part of $data is on another file system, which no hard link reaches" "mount that one at $data itself" ;;
+    esac
+}
+
+need_unlocked() { # the data folder: also by an engine that a person has started, or that has outlived its parent
+    for found in $(within "$data" stat -c %d:%i node.lock nodes/0/node.lock 2>/dev/null); do
+        device=${found%:*}
+        device=$(printf %02x:%02x $((device >> 8 & 4095)) $((device & 255 | device >> 12 & 1048320)))
+        ! grep -qsF " $device:${found#*:} " /proc/locks ||
+            fail "an engine still runs on $data" "find it with: fuser -v $data/node.lock $data/nodes/0/node.lock; end it, then retry"
+    done
+}
+
+need_keepable() {
+    cp --version 2>/dev/null | grep -q GNU && find --version 2>/dev/null | grep -q GNU ||
+        fail "this host lacks GNU's cp and find, which keep the data" "rely on a snapshot"
+    data_folders | while IFS= read -r data; do need_fit; done || exit
+}
+
+# --- keep
+
+need_old_engine() { # or the files of the new version would replace the only ones of the old
+    test ! -e "$keeping/$unit.returning" && test ! -e "$keeping/returned" &&
+        { test ! -e "$task/mark" || test "$(engine_mark)" = "$(cat "$task/mark")"; } ||
+        fail "the engine has changed since $keeping was kept, so nothing may replace those files" "roll the task back, or finalize it"
+}
+
+keep_release() {
+    describe
+    need_old_engine
+    mkdir -p "$keeping" || cannot "keep the release" "" "$KEPT"
+    lock_kept
+    task=$keeping/release.new
+    rm -rf "$task" && mkdir -p "$task/$unit" || cannot "keep the release" "" "$KEPT"
+    trap 'rm -rf "$keeping/release.new"; rmdir "$keeping" "$KEPT" 2>/dev/null' EXIT
+    keep_engine
+    saved=$task/$unit/config.tar && save_configuration
+    output=$({
+        engine_mark >"$task/mark" && within "$conf" find . >"$task/names" 2>/dev/null
+        cd "$task" && test -s mark && test -s names && find . -type f -exec sha256sum {} + >../digests && mv ../digests . &&
+            sync -f . && rm -rf ../release && cd .. && mv -T release.new release && sync .
+    } 2>&1) || cannot "keep the release" "$output" "$KEPT"
+}
+
+need_release() {
+    test -e "$task/digests" ||
+        fail "this host keeps no release for this node in $keeping" "check that the node still has this host; if so, only a snapshot leads back"
+    recall
+}
+
+keep_data() {
+    need_release
+    lock_kept
+    need_stopped
+    need_old_engine
+    new=$keeping/data.new
+    rm -rf "$keeping/data" "$new" && sync "$keeping" && remove_trees || cannot "replace the kept data" "" "$KEPT"
+    trap 'rm -rf "$new"; remove_trees' EXIT
+    output=$({ mkdir "$new" && data_folders >"$new/folders" && durable "$keeping/folders" <"$new/folders"; } 2>&1) ||
+        cannot "keep the data" "$output" "$KEPT"
+    each_folder "$new/folders" keep_tree
+    need_stopped
+    output=$({ find "$new" -exec sync {} + && mv -T "$new" "$keeping/data" && sync "$keeping"; } 2>&1) ||
+        cannot "keep the data" "$output" "$KEPT"
+    trap - EXIT
+    put bytes "$(find "$keeping/data" -name '*.listing' -exec awk -F '\t' '{ sum += $3 } END { printf "%.0f", sum }' {} +)"
+}
+
+keep_tree() {
+    need_unlocked
+    list=$new/$place.listing
+    output=$(listing "$data" 2>&1 >"$list") || cannot "keep the data" "$output" "$KEPT"
+    odd=$(named "$list" '$2 != "d" && $2 != "f"' | head -n 1)
+    if test -n "$odd" || ! grep -qE '^(nodes/0/)?_state	d$' "$list"; then
+        need_fit
+        cannot "keep the data of $data" "${output:-$odd}" "$data"
+    fi
+    output=$({
+        next_tree "$data" "$list" && digests "$next" "$list" >"$new/$place.digests" &&
+            within "$data/$trees" sh -c 'sync -f . && mv -T next tree && sync .'
+    } 2>&1) || cannot "keep the data of $data" "$output" "$data"
+}
+
+remove_tree() { as_engine rm -rf -- "$data/$trees"; }
+
+remove_trees() { test ! -e "$keeping/folders" || each_folder "$keeping/folders" remove_tree; }
+
+# --- look
+
+damaged() { fail "$1" "put it back as it was; if you cannot, only a snapshot leads back"; } # CAUSE
+
+verify() {
+    need_release
+    found=$(cd "$task" && sha256sum --quiet -c digests 2>/dev/null) ||
+        damaged "the kept file $task/$(echo "$found" | sed 's,^\./,,; s/: FAILED.*//; q') has changed, or is gone"
+    need_kept_engine
+    test -s "$keeping/data/folders" || fail "this host keeps no data for this node in $keeping" "only a snapshot leads back"
+    each_folder "$keeping/data/folders" verify_tree
+}
+
+first_difference() { # FILE: print a line that only this file or only standard input has
+    awk 'FILENAME != "-" { left[$0]; next } $0 in left { delete left[$0]; next } !other { other = $0 }
+        END { if (!other) for (other in left) break; print other }' "$1" -
+}
+
+verify_tree() {
+    tree=$data/$trees/tree list=$keeping/data/$place.listing
+    as_engine test -d "$tree" || damaged "the kept data $tree are gone, or their disk is not mounted"
+    test -s "$list" || damaged "the list $list of the kept data is gone"
+    found=$(listing "$tree" 2>/dev/null | first_difference "$list") || found=.
+    test -n "$found" || found=$(digests "$tree" "$list" 2>/dev/null | first_difference "${list%.*}.digests") || found=.
+    test -z "$found" || damaged "the kept file $tree/$(echo "$found" | sed 's/	.*//; s/^[0-9a-f]\{64\}  //') has changed, is new, or is gone"
+}
+
+untouched() { # An engine that opens a shard copy writes a new translog there.
+    test -e "$task/digests" && test -s "$keeping/data/folders" && test ! -e "$keeping/$unit.returning" && recall &&
+        each_folder "$keeping/data/folders" has_kept_shards && put untouched yes || put untouched no
+}
+
+has_kept_shards() {
+    list=$keeping/data/$place.listing
+    test -s "$list" && test "$(listing "$data" 2>/dev/null | shard_files | sha256sum)" = "$(shard_files <"$list" | sha256sum)"
+}
+
+# --- return. Each run does all of it again, and deletes no data. So it does not matter where an earlier one has ended.
+
+need_whole() { # or an engine would start on a part of its data, and `free` would delete the rest
+    ! has_marker returning ||
+        fail "the node's return to its old version has begun, and is not complete" "retry the rollback, which completes it"
+}
+
+has_marker() { test -n "$(find "$KEPT" -maxdepth 2 -name "$unit.$1" 2>/dev/null)"; } # NAME
+
+return_to_kept() { # ATTEMPT
+    need_release
+    lock_kept
+    test -e "$keeping/$unit.returning" || test "$(cat "$keeping/returned" 2>/dev/null)" != "$1" || return 0
+    need_stopped
+    verify
+    trap 'each_folder "$keeping/data/folders" remove_next' EXIT
+    each_folder "$keeping/data/folders" prepare_tree
+    keep_down
+    output=$(durable "$keeping/$unit.returning" </dev/null 2>&1) || cannot "begin the return" "$output" "$KEPT"
+    need_stopped # another program may have started it since
+    return_engine
+    each_folder "$keeping/data/folders" place_tree
+    output=$({ echo "$1" | durable "$keeping/returned" && rm "$keeping/$unit.returning" && sync "$keeping"; } 2>&1) ||
+        cannot "end the return" "$output" "$KEPT"
+    put changed yes
+}
+
+remove_next() { as_engine rm -rf -- "$data/$trees/next"; }
+
+prepare_tree() {
+    need_unlocked
+    output=$(next_tree "$data/$trees/tree" "$keeping/data/$place.listing" 2>&1) ||
+        cannot "bring back the data of $data" "$output" "$data"
+}
+
+SWAP='newer=$(mktemp -d "$1/newer.XXXXXX") || exit
+'$FOR_DATA' ! test -e $name && ! test -L $name || mv -T $name "$newer/$name" || exit; done
+'$FOR_DATA' ! test -e "$1/next/$name" || mv -T "$1/next/$name" $name || exit; done
+rm -f '$CACHE' "$newer/nodes/0/'$CACHE'" && sync -f .'
+
+place_tree() {
+    output=$(within "$data" sh -c "$SWAP" sh "$trees" 2>&1) && listing "$data" | cmp -s - "$keeping/data/$place.listing" ||
+        cannot "bring back the data of $data" "$output" "$data"
+}
+
+return_configuration() { # Each kept file comes back. Of the newer ones, only those go that an engine reads unasked.
+    copy=$keeping/configuration
+    output=$({ rm -rf "$copy" && mkdir "$copy" && tar -C "$copy" --no-same-owner -xf "$task/$unit/config.tar"; } 2>&1) ||
+        cannot "unpack the kept configuration" "$output" "$KEPT"
+    find "$copy" -mindepth 1 -printf '%y %P\n' | while IFS= read -r entry; do
+        name=${entry#? } && return_entry "${entry%% *}" </dev/null || cannot "bring back $conf/$name" "" "$conf"
+    done || exit
+    within "$conf" find . ! -type d 2>/dev/null | grep -vxFf "$task/names" | while IFS= read -r name; do
+        name=${name#./}
+        case $name in
+        *.dpkg-* | *.rpmnew | *.rpmsave) beside rm -f -- "$conf/$name" ;;
+        jvm.options.d/*.options | *search.keystore | *search.yml) beside mv -fT -- "$conf/$name" "$conf/$name.newer" ;;
+        esac </dev/null || cannot "remove $conf/$name" "" "$conf"
+    done || exit
+    rm -rf "$copy"
+}
+
+beside() { locate && as_writer "$folder" "$@"; } # COMMAND ...: as who may write the file `name` of the configuration
+
+return_entry() { # TYPE of the file `name`
+    case $1 in
+    d) as_engine test -d "$conf/$name" || beside sh -c 'mkdir -m 750 "$2" && chgrp --reference="$1" "$2"' sh "$(dirname "$conf/$name")" "$conf/$name" ;;
+    l)
+        target=$(readlink -- "$copy/$name")
+        test "$(as_engine readlink -- "$conf/$name")" = "$target" || beside ln -sfT -- "$target" "$conf/$name"
+        ;;
+    f)
+        ! as_engine cat -- "$conf/$name" 2>/dev/null | cmp -s - "$copy/$name" || ! as_engine test -f "$conf/$name" || return 0
+        case $name in *.pem | *.crt | *.cer | *.key | *.p12 | *.pfx | *.jks) # someone has renewed it, and may need it again
+            ! as_engine test -e "$conf/$name" || beside mv -fT -- "$conf/$name" "$conf/$name.newer" || return
+            ;;
+        esac
+        ! as_engine test -L "$conf/$name" || beside rm -- "$conf/$name" || return
+        write_file "$(sha256sum <"$copy/$name" | cut -c 1-64)" <"$copy/$name"
+        ;;
+    esac
+}
+
+# --- free
+
+free_kept() {
+    test -d "$keeping" || return 0
+    lock_kept
+    test ! -e "$keeping/$unit.returning" || need_whole
+    rm -rf "$keeping/data"
+    if test -e "$keeping/folders"; then
+        recall
+        output=$(remove_trees 2>&1) || cannot "delete the kept data" "$output" "the node's data folders"
+        rm "$keeping/folders"
+    fi
+    output=$(rm -rf "$keeping" 2>&1) || cannot "delete $keeping" "$output" "$KEPT"
+    rmdir "$KEPT" 2>/dev/null || :
+}
