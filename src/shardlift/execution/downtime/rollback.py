@@ -146,6 +146,8 @@ class RollbackSteps:
 
     async def _repair_repositories(self, ctx: StepContext) -> tuple[str, ...]:
         """The engine disables a repository in which the new version has taken or deleted a snapshot."""
+        if self._downtime.task.plan.automatic:  # the new version has had no master
+            return ()
         broken: dict[str, Mapping[str, object]] = {}
         try:
             definitions = await ctx.engine.repository_definitions()

@@ -1,0 +1,133 @@
+"""The two ends of an upgrade with kept files: a rollback, and `finalize`."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from shardlift.access.rights import Level, calling
+from shardlift.errors import BusyError, DriverError, NotPermittedError, RefusedError
+from shardlift.execution.executor import Event
+from shardlift.model import SubStep, Task, TaskStatus
+from shardlift.model.requests import RestartRequest
+from shardlift.simulator.parts import MIB, IndexSpec
+from tests.flows.test_by_hand import Person
+from tests.flows.test_downtime import DATA, DOWNTIME, HOOK, MASTER, assert_as_before, keeping, submit
+from tests.support.clusters.worlds import NEW, Lab, once, open_lab
+
+VIRTUAL_TIME = True
+
+
+@pytest.fixture
+async def lab(fast_home: Path) -> AsyncIterator[Lab]:
+    async with open_lab(fast_home, nodes=2, data_only=1) as made:
+        await made.service.set_hook(made.cluster.id, HOOK)
+        yield made
+
+
+@pytest.fixture
+async def upgrade(lab: Lab) -> Task:
+    return await lab.finish(await submit(lab))
+
+
+async def assert_rolled_back(lab: Lab, back: Task) -> None:
+    await lab.drive()
+    await lab.assert_success(back.id)
+    await assert_as_before(lab)
+
+
+async def test_a_rollback_brings_back_the_data_of_the_stop_and_cannot_be_repeated(lab: Lab, upgrade: Task) -> None:
+    lab.world.create_index(IndexSpec("later", 1, 1, MIB))
+    lab.world.delete_index("index-0")
+    restart = await lab.service.move(RestartRequest(lab.cluster.id, policy=DOWNTIME))
+    with pytest.raises(BusyError):
+        await lab.service.way_back.rollback(upgrade)
+    await lab.drive()
+    await assert_rolled_back(lab, await lab.service.way_back.rollback(restart))
+    assert (sorted(lab.world.indices), lab.world.undone_writes > 0) == (["index-0", "index-1"], True)
+    with pytest.raises(RefusedError, match="has rolled back already"):
+        await lab.service.way_back.rollback(upgrade)
+
+
+async def test_a_repository_works_after_a_snapshot_of_the_new_version(lab: Lab, upgrade: Task) -> None:
+    await lab.service.snapshots.create(lab.cluster, "after")
+    await lab.clock.sleep(600)
+    back = await lab.service.way_back.rollback(upgrade)
+    await lab.crash_everywhere(back.id)
+    await assert_rolled_back(lab, back)
+    assert not lab.world.repository_disabled
+
+
+async def test_a_cluster_that_does_not_answer_rolls_back(lab: Lab, upgrade: Task) -> None:
+    for name in upgrade.total:
+        lab.world.kill_node(name)
+    with pytest.raises(RefusedError, match="may still need its kept files: it does not answer"):
+        await lab.service.way_back.finalize(upgrade)
+    await assert_rolled_back(lab, await lab.service.way_back.rollback(upgrade))
+
+
+@pytest.mark.parametrize("trouble", ["has changed", "does not answer"])
+async def test_no_node_stops_unless_all_can_return(lab: Lab, upgrade: Task, trouble: str) -> None:
+    lab.world.nodes[DATA].kept[upgrade.id].damaged = trouble == "has changed"
+    lab.world.nodes[DATA].reachable = trouble != "does not answer"
+    with pytest.raises(RefusedError, match=f"cannot roll back: .*{DATA} {trouble}"):
+        await lab.service.way_back.rollback(upgrade)
+    assert (await lab.service.tasks(lab.cluster.id)).total == 1
+
+
+async def test_no_node_starts_before_all_have_returned(lab: Lab, upgrade: Task) -> None:
+    back = await lab.service.way_back.rollback(upgrade)
+    await lab.drive(once(Event("begun", DATA, SubStep.NODE_REPLACEMENT), DriverError("its disk is read-only")))
+    assert (await lab.task(back)).status is TaskStatus.FAILED
+    assert [node.pid for node in lab.world.nodes.values()] == [None, None]
+    with calling(Level.PROJECT), pytest.raises(NotPermittedError):
+        await lab.service.retry(back.id)
+    await Person(lab).start(MASTER)  # it has returned, and now accepts writes that the other one lacks
+    await lab.clock.sleep(120)
+    lab.world.write()
+    await lab.service.retry(back.id)
+    await assert_rolled_back(lab, back)
+    assert sorted(lab.effects_of("return")) == [MASTER, MASTER, DATA]
+
+
+async def test_only_an_administrator_rolls_back(lab: Lab, upgrade: Task) -> None:
+    with calling(Level.PROJECT), pytest.raises(NotPermittedError, match="only an administrator"):
+        await lab.service.way_back.rollback(upgrade)
+
+
+async def test_an_automatic_rollback_stops_if_someone_has_started_a_node(lab: Lab) -> None:
+    lab.world.nodes[MASTER].fails_with = NEW.id
+    task = await submit(lab)
+    await lab.crash_at("journaled", MASTER, SubStep.NODE_REPLACEMENT)
+    await lab.crash_at("begun", DATA, SubStep.DATA_MIGRATION)
+    lab.world.repair()
+    for name in task.total:
+        await Person(lab).start(name)
+    await lab.clock.sleep(120)
+    failed = await lab.drive()
+    assert "may have accepted writes" in failed.fail_message
+    assert (lab.versions(), lab.world.undone_writes) == ({"3.4.0"}, 0)
+    await assert_rolled_back(lab, await lab.service.way_back.rollback(failed))
+
+
+async def test_finalize_frees_the_files_also_of_a_host_that_comes_back_later(lab: Lab, upgrade: Task) -> None:
+    lab.world.nodes[DATA].reachable = False
+    (left,) = (await lab.service.way_back.finalize(upgrade)).left
+    assert (DATA in left, keeping(lab)) == (True, {DATA})
+    with pytest.raises(RefusedError, match="finalize` has freed them"):
+        await lab.service.way_back.rollback(upgrade)
+    lab.world.repair()
+    await lab.drive()
+    assert (keeping(lab), lab.versions()) == (set(), {"3.4.0"})
+    assert not await lab.service.leases.claimable()
+
+
+async def test_a_rolling_upgrade_keeps_nothing(fast_home: Path) -> None:
+    async with open_lab(fast_home) as lab:
+        task = await lab.submit()
+        await lab.crash_at("journaled", task.total[0], SubStep.NODE_REPLACEMENT)
+        with pytest.raises(RefusedError, match="a rolling upgrade keeps none"):
+            await lab.service.way_back.rollback(task)
+        assert keeping(lab) == set()
