@@ -12,6 +12,7 @@ from shardlift.execution.executor import Event
 from shardlift.model import HookKind, Policy, Strategy, SubStep, Task, TaskKind, TaskStatus, TrafficHook, WaitKind
 from shardlift.model.requests import RestartRequest
 from shardlift.store.codec import plan_from, plan_to_json
+from shardlift.store.store import set_policy
 from tests.flows.test_by_hand import Person
 from tests.support.clusters.worlds import NEW, OLD, Lab, once, open_lab
 
@@ -161,3 +162,23 @@ async def test_a_person_stops_all_nodes_and_starts_them_with_the_new_version(lab
         await driving
     await lab.assert_upgraded(task.id)
     assert ((await lab.service.cluster(lab.cluster.id)).kept, keeping(lab)) == (None, set())
+
+
+async def test_a_program_stops_all_nodes_before_it_starts_one(lab: Lab, tmp_path: Path) -> None:
+    """The test does on the hosts what the program should do."""
+    task = await lab.service.move(RestartRequest(lab.cluster.id, policy=Policy(downtime=True, by_hand=True)))
+    calls, person, lines = tmp_path / "calls", Person(lab), []
+    program = Policy(
+        downtime=True, host_command=("/bin/sh", "-c", f'echo "$SHARDLIFT_ACTION $SHARDLIFT_NODE" >>{calls}')
+    )
+    await set_policy(lab.service.store.database, task.id, lambda _policy: program, approved=False)
+    calls.touch()
+    async with lab.driven() as driving:
+        while not driving.done():
+            for line in calls.read_text().splitlines()[len(lines) :]:
+                action, name = line.split()
+                await getattr(person, action)(name)
+                lines.append(line)
+            await lab.clock.sleep(1)
+    await lab.assert_success(task.id)
+    assert (lines[:2], sorted(lines[2:])) == ([f"stop {DATA}", f"stop {MASTER}"], [f"start {MASTER}", f"start {DATA}"])
