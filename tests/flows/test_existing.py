@@ -187,7 +187,7 @@ def test_a_version_alone_is_one_of_the_engine_that_answers(shardlift) -> None:
 
 def test_two_masters_are_too_few_and_a_single_node_needs_a_downtime(check) -> None:
     refused = "books cannot go to OpenSearch 3.4.0 yet. Fix one thing first."
-    for nodes, remedy in ((2, "Add 1 master-eligible node,"), (1, "Take a snapshot, stop the engine")):
+    for nodes, remedy in ((2, "Add 1 master-eligible node,"), (1, "use --downtime: all nodes then stop together")):
         code, verdict, answer = check(RestCluster(THREE[:nodes]))
         assert (code, verdict) == (3, refused)
         assert remedy in answer

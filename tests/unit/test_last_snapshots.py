@@ -8,7 +8,7 @@ import pytest
 
 from shardlift.model import BackupSeen
 from shardlift.planning.snapshots import last_snapshots
-from shardlift.summary.costs import way_back
+from shardlift.summary.way_back import from_snapshot
 from tests.support.clusters.observations import index, rule_input
 
 NOW = datetime(2026, 1, 5, 12, tzinfo=UTC)
@@ -17,10 +17,13 @@ NOW = datetime(2026, 1, 5, 12, tzinfo=UTC)
 @pytest.mark.parametrize(
     ("held", "words"),
     [
-        (None, "Unknown: Only a snapshot can undo an upgrade"),
-        (set(), "No snapshot: Only a snapshot can undo an upgrade"),
+        (None, "Unknown: Only a snapshot leads back, and Shardlift could not read them"),
+        (set(), "No snapshot: So there is no way back"),
         ({"b"}, "Incomplete: 1 of 2 indices is in no snapshot: a"),
-        ({"a", "b"}, "Each index is in a snapshot: The oldest is from Friday at 12:00 UTC"),
+        (
+            {"a", "b"},
+            "Each index is in a snapshot, up to 3 days old: Restore it into a new cluster, without later writes",
+        ),
     ],
 )
 def test_it_names_what_is_missing_or_old(held: set[str] | None, words: str) -> None:
@@ -30,5 +33,5 @@ def test_it_names_what_is_missing_or_old(held: set[str] | None, words: str) -> N
     seen = rule_input(
         indices=(index("a"), index("b")), snapshotted=None if held is None else frozenset(held), backups=backups
     ).seen
-    fact = way_back(last_snapshots(seen), NOW)
+    fact = from_snapshot(last_snapshots(seen), NOW)
     assert f"{fact.answer}: {fact.why}" == words

@@ -166,6 +166,20 @@ async def test_choices_that_no_address_can_hold_get_their_answer(world: World) -
         assert answer.status_code == 200
 
 
+async def test_a_downtime_begins_only_after_its_plan_was_shown(world: World) -> None:
+    url = f"/clusters/{world.cluster.id}/upgrade"
+    async with signed_in(world, Role.OPERATOR, world.mine.project_id) as client:
+        page = await client.get(f"{url}?image=opensearch:3.4.0")
+        form = {"csrf": csrf_of(page), "image": "opensearch:3.4.0", "chosen": "yes", "canary": "yes", "downtime": "yes"}
+        answer = await client.post(url, data=form)
+        assert (answer.status_code, "plan was made without a downtime" in answer.text) == (400, True)
+        assert "Rollback, until you finalize" in answer.text
+        assert not (await world.service.tasks(world.cluster.id)).total
+        await client.post(url, data=form | {"planned_downtime": "yes"}, follow_redirects=True)
+    (task,) = (await world.service.tasks(world.cluster.id)).items
+    assert (task.plan.downtime, task.policy.downtime, task.policy.canary) == (True, True, False)
+
+
 async def test_a_button_switches_the_allocation_on(world: World) -> None:
     async with world.service.backend.engine(world.cluster) as engine:
         await engine.put_setting("persistent", ALLOCATION_ENABLE, "none")

@@ -20,6 +20,8 @@ class FindingTag(StrEnum):
     NODE_WOULD_NOT_START = "node_would_not_start"
     SNAPSHOT_POSSIBLE = "snapshot_possible"
     ALLOCATION_CAN_BE_ENABLED = "allocation_can_be_enabled"
+    DOWNTIME_POSSIBLE = "downtime_possible"
+    NO_OLD_PACKAGE = "no_old_package"
 
 
 @dataclass(frozen=True, slots=True)

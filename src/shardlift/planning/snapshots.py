@@ -1,4 +1,4 @@
-"""How old the newest snapshots are. Nobody can undo an upgrade without one. Pure."""
+"""How old the newest snapshots are. They are the last way back after an upgrade. Pure."""
 
 from __future__ import annotations
 

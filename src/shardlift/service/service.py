@@ -369,9 +369,8 @@ class Service:
         permit_policy(request.policy)
         cluster = await self.adoption.refreshed(await self.cluster(request.cluster_id), keep=False)
         image = self.backend.target(cluster, request.image)
-        report, rule_input = await check_rules(
-            self.backend, self.clock, cluster, image, upgrade_intent(cluster, request)
-        )
+        intent = replace(upgrade_intent(cluster, request), snapshot_first=request.policy.downtime)  # its first action
+        report, rule_input = await check_rules(self.backend, self.clock, cluster, image, intent)
         plan = required_plan(cluster, image, report, TaskKind.UPGRADING)
         if any(node.spare for node in plan.nodes):
             raise UsageError(

@@ -1,4 +1,4 @@
-"""The facts of a verdict: time, data to move, the way back, and the end of life of the running release."""
+"""The facts of a verdict: time, downtime, data to move, and the end of life of the running release."""
 
 from __future__ import annotations
 
@@ -7,15 +7,12 @@ from datetime import date, datetime
 
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, Plan
+from shardlift.planning.estimates.downtime import downtime_words
 from shardlift.planning.estimates.first_estimate import batches_s, guess_s
-from shardlift.planning.snapshots import LastSnapshots
 from shardlift.releases.end_of_life import end_of_life
 from shardlift.summary.data import Fact
-from shardlift.summary.wording import about, between, count, named, release, size, text, when
-from shardlift.text.readable import some
+from shardlift.summary.wording import about, between, count, named, quantity, release, size, text
 from shardlift.work.checking.reports import CheckReport
-
-_WAY_BACK = "Way back"
 
 
 def costs(
@@ -34,15 +31,25 @@ def costs(
     moved = sum(report.forecast.size_bytes for report in reports if report.forecast is not None)
     nodes, most = len(cluster.nodes), max(len(batch) for plan in plans for batch in plan.batches)
     people = ", without the time for your approval" if any(node.canary for node in plans[0].nodes) else ""
+    people += ", without the time until you finalize" if plans[0].keeps and len(plans) > 1 else ""
     if node_s is not None:
         time = Fact("Time", about(sum(sum(batches_s(plan, node_s)) for plan in plans)), f"By its last task{people}")
-    elif cluster.driver and not kind_of(cluster.driver).real:
+    elif cluster.driver and not kind_of(cluster.driver).real and not plans[0].downtime:
         time = Fact("Time", "Not known yet", "The first simulated node shows it")
     else:
         guess = range_s or guess_s(sum(len(plan.batches) for plan in plans), moved)
         time = Fact("Time", between(*guess), f"A guess{people}")
     answering = Fact("Nodes up", f"At least {nodes - most} of {nodes}", "Clients must try another node if one is away")
-    return time, answering, _data(plans, reports, moved)
+    return time, _downtime(cluster, reports, node_s) if plans[0].downtime else answering, _data(plans, reports, moved)
+
+
+def _downtime(cluster: Cluster, reports: Sequence[CheckReport], node_s: float | None) -> Fact:
+    """Return for how long clients get no answer."""
+    time, each = downtime_words(node_s), " in each step" if len(reports) > 1 else ""
+    why = "Clients get no answer"
+    if not cluster.driver or kind_of(cluster.driver).by_hand:
+        why += "; longer if the work by hand is slow"
+    return Fact("Downtime", text("{}{}", quantity(time), each), why, warns=True)
 
 
 def _data(plans: Sequence[Plan], reports: Sequence[CheckReport], moved: int) -> Fact:
@@ -62,28 +69,6 @@ def _data(plans: Sequence[Plan], reports: Sequence[CheckReport], moved: int) -> 
     else:
         why = rebuilt or "Each node keeps its data"
     return Fact("Data to move", size(moved) if moved else "Nothing", why)
-
-
-def way_back(saved: LastSnapshots | None, now: datetime, *, snapshot: bool = False) -> Fact:
-    """Return from what the cluster could be restored, since nothing else undoes an upgrade.
-
-    `snapshot`: Shardlift takes one first.
-    """
-    risk = "Only a snapshot can undo an upgrade"
-    if snapshot:
-        return Fact(_WAY_BACK, "A new snapshot", "No node stops until it is complete")
-    if saved is None or saved.missing is None:
-        return Fact(_WAY_BACK, "Unknown", risk, warns=True)
-    if not saved.indices:
-        return Fact(_WAY_BACK, "Not needed", "There is no index")
-    if len(saved.missing) == saved.indices:
-        return Fact(_WAY_BACK, "No snapshot", risk, warns=True)
-    if saved.missing:
-        verb = "is" if len(saved.missing) == 1 else "are"
-        why = f"{len(saved.missing):,} of {saved.indices:,} indices {verb} in no snapshot: {some(saved.missing)}"
-        return Fact(_WAY_BACK, "Incomplete", why, warns=True)
-    oldest = text("The oldest is from {}", when(saved.oldest_at, now)) if saved.oldest_at else ""
-    return Fact(_WAY_BACK, "Each index is in a snapshot", oldest)
 
 
 def support(cluster: Cluster, now: datetime) -> tuple[Fact, ...]:

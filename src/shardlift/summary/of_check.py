@@ -12,10 +12,12 @@ from shardlift.model import Cluster, Finding, Image, Severity
 from shardlift.model.finding import FindingTag
 from shardlift.model.requests import Move, ReplaceRequest, RestartRequest
 from shardlift.model.values import listed
+from shardlift.planning.way_back import WayBack
 from shardlift.service.clusters.existing import ExistingReport, restart_under_way
-from shardlift.summary.costs import costs, support, way_back
+from shardlift.summary.costs import costs, support
 from shardlift.summary.data import Action, ActionKind, Fact, State, Step, Summary
 from shardlift.summary.facts import last_snapshot
+from shardlift.summary.way_back import way_back
 from shardlift.summary.wording import count, joined, message, release, sentence, some, text
 from shardlift.text.printed import command
 from shardlift.text.readable import folded
@@ -26,6 +28,7 @@ _NOT_DEAD = "dead_node_is_down"  # a warning that the verdict has
 NODE_DOWN = "nodes_present"  # and another one
 _NUMBERS = ("no", "one", "two", "three", "four", "five")
 _NOT_BEGUN = "Nothing has started."
+_TOO_SMALL = "It cannot go on while a node is away, so it needs more nodes or a downtime. "
 
 Found = Mapping[str, str]
 
@@ -51,8 +54,11 @@ def upgrade_verdict(
         said = "All nodes of {} run {} already" if named else "{} is up to date with {}"
         detail = "" if named else "Shardlift knows no newer release that one upgrade reaches."
         return Summary(State.OK, text(said, cluster.name, there), detail, facts=support(cluster, now))
-    wish, findings = upgrade_wish(goal, len(hops)), [one for hop in hops for one in hop.findings]
-    facts = (*needs, way_back(hops[0].snapshots, now, snapshot=snapshot), *support(cluster, now))
+    wish, findings = (
+        upgrade_wish(goal, len(hops), downtime=hops[0].downtime),
+        [one for hop in hops for one in hop.findings],
+    )
+    facts = (*needs, *way_back(cluster, hops, now, snapshot=snapshot), *support(cluster, now))
     found = verdict(cluster, wish, findings, facts, goal.reference)
     if not any(hop.blocking for hop in hops):
         found = _with_repairs(found, cluster, wish, hops[0], causes or {})
@@ -60,17 +66,27 @@ def upgrade_verdict(
         more = f"It is halfway there: {left} of {len(cluster.nodes)} nodes to upgrade."
     else:
         more = "" if named else f"{goal.version} is the newest release that one upgrade reaches."
-    return replace(found, detail=joined((found.detail, more)))
+    return replace(found, detail=joined((found.detail, more, _between_hops(cluster, hops))))
 
 
-def upgrade_wish(goal: Image, hops: int = 1) -> str:
+def _between_hops(cluster: Cluster, hops: Sequence[CheckReport]) -> str:
+    if len(hops) == 1 or hops[0].way_back is not WayBack.ROLLBACK:
+        return ""
+    return message(f"After each step, it waits until you run `{command('shardlift task finalize {}', cluster.name)}`")
+
+
+def upgrade_wish(goal: Image, hops: int = 1, *, downtime: bool = False) -> str:
     """Return the words that continue "books can ..."."""
-    return f"go to {release(goal.engine, goal.version)}{f' in {hops} steps' if hops > 1 else ''}"
+    steps = f" in {hops} steps" if hops > 1 else ""
+    return f"go to {release(goal.engine, goal.version)}{steps}{' with a downtime' if downtime else ''}"
 
 
 def move_verdict(cluster: Cluster, request: Move, report: CheckReport, now: datetime, needs: Sequence[Fact]) -> Summary:
     """Return the verdict on a restart, a replacement or a change of zones. `needs`: its `costs`."""
     wish = move_wish(cluster, request, len(report.plan.nodes) if report.plan else 0)
+    if request.policy.downtime and (request.policy.script or request.policy.reboot):
+        more = f"; without the time of the {'reboot' if request.policy.reboot else 'script'}"
+        needs = [replace(one, why=one.why + more) if one.label == "Downtime" else one for one in needs]
     found = verdict(cluster, wish, report.findings, (*needs, last_snapshot(report.snapshots, now)))
     return found if isinstance(request, ReplaceRequest) else _with_repairs(found, cluster, wish, report, {})
 
@@ -82,7 +98,7 @@ def move_wish(cluster: Cluster, request: Move, nodes: int = 0) -> str:
         name = next((node.name for node in cluster.nodes if request.node in {node.id, node.name}), request.node)
         return text("replace {}", some([name]))
     if isinstance(request, RestartRequest):
-        return f"restart {which}"
+        return f"restart {which}{' with a downtime' if request.policy.downtime else ''}"
     return text("move {} from {} to {}", which, _zones(request.source), _zones(request.target))
 
 
@@ -121,7 +137,8 @@ def verdict(
     name, steps = cluster.name, tuple(_step(cluster, one, image) for one in blocks or to_mind)
     if blocks:
         said = text("{} cannot {} yet. Fix {} first", name, wish, _things(len(blocks)))
-        return Summary(State.NEEDS_OPERATOR, said, _NOT_BEGUN, (), tuple(facts), steps)
+        small = any(one["tag"] == FindingTag.DOWNTIME_POSSIBLE for one in blocks)
+        return Summary(State.NEEDS_OPERATOR, said, _TOO_SMALL * small + _NOT_BEGUN, (), tuple(facts), steps)
     if to_mind:
         said = text("{} can {}, if you mind {} on its hosts", name, wish, _things(len(to_mind)))
         detail = f"Otherwise a node does not start. {_NOT_BEGUN}"

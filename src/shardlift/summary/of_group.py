@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from shardlift.model import Cluster, Image, TaskStatus, UpgradePathStatus
 from shardlift.planning.snapshots import LastSnapshots
+from shardlift.planning.way_back import WayBack
 from shardlift.service.service import Service
 from shardlift.service.tasks.groups import Checked, Member
 from shardlift.summary import standings
@@ -41,7 +42,7 @@ def checked_line(one: Checked, *, snapshot: bool = False) -> Line:
     blocks, to_mind, to_know = sorted_out(cluster, (found for hop in one.hops for found in hop.check.findings))
     if blocks:
         return Line(cluster, State.NEEDS_OPERATOR, _first(cluster, blocks), "Fix first:")
-    besides = joined((_hops(one), "" if snapshot else _way_back(one.hops[0].check.snapshots)))
+    besides = joined((_hops(one), _downtime(one), "" if snapshot else _way_back(one.hops[0].check.snapshots)))
     if to_mind := [*(found for found in to_know if found["rule"] == NODE_DOWN), *to_mind]:
         return Line(cluster, State.NEEDS_OPERATOR, joined((_first(cluster, to_mind), besides)), "Mind:")
     said = f"Nothing to fix; {count(len(to_know), 'thing')} to know." if to_know else "Nothing to fix."
@@ -62,6 +63,16 @@ def _hops(one: Checked) -> str:
     return f"It takes {len(one.hops)} hops, through {', '.join(hop.hop.source for hop in one.hops[1:])}{rebuilt}."
 
 
+def _downtime(one: Checked) -> str:
+    check = one.hops[0].check
+    if not check.downtime:
+        return ""
+    if check.way_back is not WayBack.ROLLBACK:
+        return "All nodes stop together, and there is no rollback."
+    waits = "; each hop waits for that" if len(one.hops) > 1 else ""
+    return f"All nodes stop together. You can roll back until you finalize{waits}."
+
+
 def _way_back(saved: LastSnapshots | None) -> str:
     if saved is None or saved.missing is None:
         return "Nobody knows whether it has a snapshot."
@@ -77,7 +88,9 @@ def verdict(found: Sequence[Checked], *, snapshot: bool = False) -> Summary:
     ready = [one for one in found if one.ready]
     goal = _goal([one.hops[-1].hop.image for one in found if one.hops])
     unsaved = 0 if snapshot else sum(bool(_way_back(one.hops[0].check.snapshots)) for one in ready)
-    risk = f"{count(unsaved, 'cluster has', 'clusters have')} no complete snapshot, and so no way back." * (unsaved > 0)
+    risk = f"{count(unsaved, 'cluster has', 'clusters have')} no complete snapshot, which is the last way back." * (
+        unsaved > 0
+    )
     return Summary(
         State.OK if len(ready) == len(found) else State.NEEDS_OPERATOR,
         f"{len(ready)} of {count(len(found), 'cluster')} can go to {goal} now",

@@ -41,7 +41,8 @@ from shardlift.cli.options.login import (
 )
 from shardlift.errors import RefusedError, ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
-from shardlift.model import Strategy, Version
+from shardlift.model import Policy, Strategy, Version
+from shardlift.model.requests import require_fitting
 from shardlift.text.printed import command, named
 from shardlift.text.readable import release_name
 
@@ -130,6 +131,7 @@ def check(
                 value=cluster,
                 remedy="run `shardlift cluster adopt NAME URL`, then check NAME",
             )
+        require_fitting(Policy(canary=bool(canary), downtime=downtime))
         access = access_of(
             cluster, user=user, password_file=password_file, api_key_file=api_key_file, token_file=token_file,
             client_cert=client_cert, ca=ca, fingerprint=fingerprint, insecure=insecure,

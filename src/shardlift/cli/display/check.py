@@ -61,7 +61,8 @@ def _add_file_changes(sheet: Sheet, changes: Iterable[Document]) -> None:
 
 
 def _add_hops(sheet: Sheet, hops: Sequence[Document], cluster: str, *, reindex: bool) -> None:
-    sheet.blank().text(f"Upgrade path: {counted(len(hops), 'step')}, each a rolling upgrade", style="bold")
+    each = "with a downtime" if hops[0].get("downtime") else "a rolling upgrade"
+    sheet.blank().text(f"Upgrade path: {counted(len(hops), 'step')}, each {each}", style="bold")
     for number, hop in enumerate(hops, 1):
         source, target = release_name(hop["from"]), release_name(hop["to"])
         amounts = [

@@ -7,7 +7,7 @@ from itertools import groupby
 
 from shardlift.cli.connection.client import Document
 from shardlift.cli.display.layout import Sheet
-from shardlift.text.readable import counted, size
+from shardlift.text.readable import counted, size, some
 
 _EACH_MAX = 12  # nodes
 _RUN_MIN = 3  # nodes that are worth a common line
@@ -21,6 +21,8 @@ def add_plan(sheet: Sheet, check: Document, title: str = "Plan") -> Sheet:
     if forecast is None:
         return sheet
     planned = {node["name"]: node for batch in (plan["batches"] if plan else ()) for node in batch}
+    if check.get("downtime"):
+        return _add_downtime(sheet, [node["name"] for node in forecast["nodes"]], title)
     nodes = [
         planned.get(one["name"], {}) | one | {"elected": one["name"] == check.get("elected_master")}
         for one in forecast["nodes"]
@@ -31,6 +33,13 @@ def add_plan(sheet: Sheet, check: Document, title: str = "Plan") -> Sheet:
     for remark in _remarks(forecast, nodes, folded=len(runs) < len(nodes)):
         sheet.text(remark, indent=2)
     return sheet.blank()
+
+
+def _add_downtime(sheet: Sheet, names: Sequence[str], title: str) -> Sheet:
+    if len(names) == 1:
+        return sheet.blank().text(f"{title}: {names[0]} stops, and returns with its data", style="bold").blank()
+    sheet.blank().text(f"{title}: {len(names)} nodes stop together, and return with their data", style="bold")
+    return sheet.text(some(names), indent=2).blank()
 
 
 def _extent(nodes: Sequence[Document], strategy: str) -> str:

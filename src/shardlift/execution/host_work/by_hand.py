@@ -22,7 +22,12 @@ from shardlift.execution.nodes.missing_member import why_missing
 from shardlift.execution.nodes.stop_check import rule_input_for_stop, why_not_stop
 from shardlift.execution.shards.late_copies import move_late_copies
 from shardlift.model import ALLOCATION_ENABLE, NodeSeen, Severity, SubStep, Wait, WaitKind, paused
-from shardlift.planning.advice.by_hand import instruction, replacement_instruction, restart_instruction
+from shardlift.planning.advice.by_hand import (
+    downtime_instruction,
+    instruction,
+    replacement_instruction,
+    restart_instruction,
+)
 from shardlift.planning.rules.returning import copies_can_return
 from shardlift.text.printed import named
 
@@ -147,7 +152,7 @@ def _todo(ctx: StepContext, member: NodeSeen | None) -> str:
         return restart_instruction(member, ctx.policy)
     if ctx.plan.host is not None or ctx.plan.fresh_data:
         return replacement_instruction(member, ctx.image, ctx.plan)
-    return instruction(member, ctx.image)
+    return (downtime_instruction if ctx.policy.downtime else instruction)(member, ctx.image)
 
 
 async def _ask(ctx: StepContext, reason: str, todo: str, **more: str) -> None:

@@ -16,6 +16,7 @@ _FILES = {
     EngineKind.ELASTICSEARCH: "https://artifacts.elastic.co/downloads/elasticsearch-plugins/{0}/{0}-{1}.zip",
     EngineKind.OPENSEARCH: "https://artifacts.opensearch.org/releases/plugins/{0}/{1}/{0}-{1}.zip",
 }
+_TOGETHER = "All nodes must stop before any starts, the master-eligible ones last"
 _BUNDLED = re.compile(r"opensearch-.*|query-insights")  # the package replaces these itself
 # What each major version of OpenSearch wants otherwise in its jvm.options, as a pattern for grep and sed.
 _DIFFERENT = r"opensearch-agent\|arrow.memory\|java.security.manager\|SecuredForkJoin\|-XX:.*CMS\|-XX:.*ConcMark"
@@ -31,6 +32,24 @@ def upgrade_commands(node: NodeSeen | None, image: Image) -> str | None:
     if vendor_package(node, node.version) != vendor_package(node, image.version):  # dnf refuses such an exchange
         return None
     return command("sudo bash -ec {}", "; ".join(_steps(node, image)))
+
+
+def before_downtime(node: NodeSeen, image: Image) -> tuple[str, str]:
+    """Return a line that downloads all, and one that stops the node. Only for a node with `upgrade_commands`."""
+    download = command("sudo bash -ec {}", "; ".join(_downloads(node, image)))
+    return download, command("sudo systemctl stop {}", str(image.engine))
+
+
+def downtime_instruction(node: NodeSeen | None, image: Image) -> str:
+    """Return `instruction` for an upgrade in which all nodes stop together."""
+    if node is None or (commands := upgrade_commands(node, image)) is None:
+        return f"{instruction(node, image)}. {_TOGETHER}"
+    download, stop = before_downtime(node, image)
+    source = f"first add {needed} unless the host has it; then " if (needed := new_source(node, image)) else ""
+    return (
+        f"{source}run `{download}`, and download on all other hosts, too. Then run `{stop}`. {_TOGETHER}. "
+        f"Then run `{commands}`"
+    )
 
 
 def instruction(node: NodeSeen | None, image: Image) -> str:
@@ -94,9 +113,11 @@ def restart_instruction(node: NodeSeen | None, policy: Policy) -> str:
         run = f"run `{command('sudo systemctl {} {}', verb, unit)}`"
         return run if is_packaged(node) else f"{run} (or {verb} its container)"  # a product looks the same in both
 
-    if not (policy.script or policy.reboot):
+    if not (policy.script or policy.reboot or policy.downtime):
         return systemctl("restart")
     parts = [systemctl("stop")]
+    if policy.downtime:
+        parts.append("stop all other nodes (all must stop before any starts, the master-eligible ones last)")
     if policy.script:
         parts.append(f"run {named(policy.script)}")
     parts.append(
@@ -137,17 +158,28 @@ def _is_bundled(node: NodeSeen, plugin: str) -> bool:
     return node.engine is EngineKind.OPENSEARCH and _BUNDLED.fullmatch(plugin) is not None
 
 
+def _plugin_files(node: NodeSeen, image: Image) -> dict[str, str]:
+    """Return where the host gets the file of each plugin that does not come with the package."""
+    names = (one.name for one in node.plugins if not _is_bundled(node, one.name))
+    return {name: f"/var/cache/{name}-{image.version}.zip" for name in names if not is_built_in(name, image)}
+
+
+def _downloads(node: NodeSeen, image: Image) -> Iterator[str]:
+    version = str(image.version)
+    download, _ = (_deb if node.installed_as == "deb" else _rpm)(vendor_package(node, image.version), version)
+    yield from download
+    for name, file in _plugin_files(node, image).items():
+        yield command("curl --fail --location --output {} {}", file, _FILES[image.engine].format(name, version))
+
+
 def _steps(node: NodeSeen, image: Image) -> Iterator[str]:
     """Yield the commands. The names in them are of a known form, because the whole line is quoted already."""
     engine, version = str(image.engine), str(image.version)
     old = [one.name for one in node.plugins if not _is_bundled(node, one.name)]
-    files = {name: f"/var/cache/{name}-{version}.zip" for name in old if not is_built_in(name, image)}
     tool = f"/usr/share/{engine}/bin/{engine}-plugin"
     package = vendor_package(node, image.version)
-    download, install = _deb(package, version) if node.installed_as == "deb" else _rpm(package, version)
-    yield from download
-    for name, file in files.items():
-        yield command("curl --fail --location --output {} {}", file, _FILES[image.engine].format(name, version))
+    _, install = (_deb if node.installed_as == "deb" else _rpm)(package, version)
+    yield from _downloads(node, image)
     yield command("systemctl stop {}", engine)
     # Packages start the engine themselves, but it must wait for its plugins.
     unmask = command("systemctl unmask --runtime {}", engine)
@@ -159,7 +191,7 @@ def _steps(node: NodeSeen, image: Image) -> Iterator[str]:
     yield f"DISABLE_INSTALL_DEMO_CONFIG=true {install}"
     if image.engine is EngineKind.OPENSEARCH and new_source(node, image):
         yield from _fit_jvm_options(node, version)
-    for file in files.values():
+    for file in _plugin_files(node, image).values():
         yield command("{} install --batch {}", tool, f"file://{file}")
     yield unmask
     if node.installed_as == "deb":  # dpkg has removed the hold

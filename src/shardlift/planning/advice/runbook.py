@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from shardlift.model import ALLOCATION_ENABLE, EXCLUDE_ID, EXCLUDE_NAME, REBALANCE, RECOVERIES, NodePlan, Plan
-from shardlift.planning.advice.by_hand import instruction, new_source, upgrade_commands
+from shardlift.planning.advice.by_hand import before_downtime, instruction, new_source, upgrade_commands
 from shardlift.planning.advice.changes import each_change
 from shardlift.planning.rules.rule_input import RuleInput, put_settings
 from shardlift.text.printed import named, request
@@ -36,7 +36,7 @@ class Action:
     def can_be_pasted(self) -> bool:
         """Whether `command` is a request or a line for a shell. Otherwise it says in words what to do.
 
-        `upgrade_commands` makes the only lines for a shell.
+        `by_hand.py` makes the only lines for a shell.
         """
         return self.where == "cluster" or self.command.startswith("sudo ")
 
@@ -62,6 +62,9 @@ def _actions(rule_input: RuleInput, plan: Plan) -> Iterator[Action]:
     members = (rule_input.seen.members.get(node.name) for node in plan.nodes)
     for source in sorted({new_source(member, rule_input.image) for member in members if member is not None} - {""}):
         yield Action("", "you", f"add {source} to each host that lacks it", in_words=True)
+    if plan.downtime:
+        yield from _with_downtime(rule_input, plan)
+        return
     held: dict[str, str | int] = {REBALANCE: "none"}
     if (at_once := recoveries_at_once(plan)) is not None:
         held[RECOVERIES] = at_once
@@ -75,6 +78,34 @@ def _actions(rule_input: RuleInput, plan: Plan) -> Iterator[Action]:
         yield from _upgrade_modes(rule_input, "", on=False)
     for key in reversed(held):
         yield _restore(rule_input, "", key)
+
+
+def _with_downtime(rule_input: RuleInput, plan: Plan) -> Iterator[Action]:
+    """All nodes stop before any starts. The master-eligible ones stop last, and start first."""
+    image, members = rule_input.image, rule_input.seen.members
+    lines = {node.name: upgrade_commands(members[node.name], image) for node in plan.nodes}
+    before = {name: before_downtime(members[name], image) for name, line in lines.items() if line}
+    snapshot = "take a snapshot of all indices, because these commands keep no files for a rollback"
+    yield Action("", "you", snapshot, "it has succeeded", in_words=True)
+    for name in lines:
+        words = f"download {image.reference} and the plugins for it"
+        yield Action("", name, before[name][0] if name in before else words, in_words=name not in before)
+    if rule_input.cluster.traffic_hook is not None:
+        yield Action("", "load balancer", "remove all nodes", "their last requests have ended", in_words=True)
+    yield from _upgrade_modes(rule_input, "", on=True)
+    yield Action("", "cluster", put_settings("persistent", ALLOCATION_ENABLE, "primaries"))  # it outlives the stop
+    yield Action("", "cluster", "POST _flush")
+    for name in lines:
+        stop = before[name][1] if name in before else "stop the node"
+        yield Action(name, name, stop, "its process has ended", in_words=name not in before)
+    for name, line in reversed(lines.items()):
+        until = f"GET _cat/nodes?h=name,version shows all nodes with {image.version}" * (name == plan.nodes[0].name)
+        yield Action(name, name, line or instruction(members[name], image), until, in_words=not line)
+    was = rule_input.seen.settings.persistent.get(ALLOCATION_ENABLE)
+    yield Action("", "cluster", put_settings("persistent", ALLOCATION_ENABLE, was), "GET _cluster/health is not red")
+    yield from _upgrade_modes(rule_input, "", on=False)
+    if rule_input.cluster.traffic_hook is not None:
+        yield Action("", "load balancer", "add all nodes", in_words=True)
 
 
 def _upgrade_modes(rule_input: RuleInput, name: str, *, on: bool) -> Iterator[Action]:

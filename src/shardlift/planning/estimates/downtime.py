@@ -9,6 +9,8 @@ from statistics import fmean
 
 from shardlift.planning.estimates.first_estimate import guess_s
 
+DOWNTIME_SPREAD = 0.6
+"""The share by which a downtime may differ from its estimate: as wide as the range of the first guess."""
 _MINUTES_FROM_S = 90
 
 
@@ -18,9 +20,9 @@ def downtime_s(node_s: float | None) -> float:
 
 
 def downtime_words(node_s: float | None) -> str:
-    """Return the same for people, and where the figure comes from."""
+    """Return the same for people."""
     if node_s is None:
         low_s, high_s = guess_s(1, 0)
-        return f"{low_s / 60:.0f} to {high_s / 60:.0f} minutes, as a guess"
+        return f"{low_s / 60:.0f} to {high_s / 60:.0f} minutes"
     time = f"{node_s / 60:.0f} minutes" if node_s >= _MINUTES_FROM_S else f"{max(round(node_s / 5) * 5, 5)} seconds"
-    return f"about {time}, by the cluster's last task"
+    return f"about {time}"

@@ -9,6 +9,7 @@
 - Waits for retention leases (sub-step 4) count separately. Later nodes wait only if clients still write that fast.
 - Nobody knows how long people take (a pause, an approval, gates), so that does not count. The time until the
   maintenance window opens does.
+- With a downtime, no node comes first to be measured. So the estimate of the plan counts, from the first stop on.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from shardlift.model.plan import NodePlan
 from shardlift.model.sub_step import AT_ONCE, SubStep
 from shardlift.model.task import StepRow, StepStatus, Task
 from shardlift.model.wait import WaitKind
+from shardlift.planning.estimates.downtime import DOWNTIME_SPREAD
 from shardlift.planning.estimates.final_balancing import worth_waiting
 
 _DRAIN, _HOLD, _SHUTDOWN = SubStep.DATA_MIGRATION, SubStep.ALLOCATION_HOLD, SubStep.NODE_SHUTDOWN
@@ -115,6 +117,8 @@ def eta(task: Task, now: datetime) -> Eta | None:
         return Eta(0.0, 0.0, 0.0)
     if not task.steps:
         return None
+    if task.plan.downtime:
+        return _of_downtime(task, now)
     took, drains = _measured(task), _drains(task)
     paces = _Paces(_seconds_per(_work_moved, drains), _seconds_per(_copies_moved, drains))
     balancing, batches = _final_balancing(task, took.get(_DRAIN), paces, now), _left_of_batches(task, took, paces, now)
@@ -129,10 +133,27 @@ def eta(task: Task, now: datetime) -> Eta | None:
             variance += (count * took[order].deviation_s) ** 2 / took[order].count
     off_s = _FOUR_OF_FIVE * math.sqrt(variance)
     overdue_s = sum(some.overdue_s for some in known)
-    held_s = max((task.hold_until - now).total_seconds(), 0.0) if task.hold_until else 0.0
+    held_s = _held_s(task, now)
     # A sub-step that is overdue may take as long again.
     low_s, high_s = max(left_s - off_s, 0.0), left_s + off_s + overdue_s
     return Eta(held_s + left_s, held_s + low_s, held_s + high_s, tuple(some.left_s for some in batches))
+
+
+def _held_s(task: Task, now: datetime) -> float:
+    return max((task.hold_until - now).total_seconds(), 0.0) if task.hold_until else 0.0
+
+
+def _of_downtime(task: Task, now: datetime) -> Eta | None:
+    """Return None if the plan's estimate says nothing: it knows no person and no script, and may have passed."""
+    whole_s, policy = task.plan.downtime_s, task.policy
+    if whole_s is None or policy.by_hand or policy.script or policy.reboot:
+        return None
+    stop = min((row.begin for row in task.steps if row.order == _SHUTDOWN and row.begin), default=now)
+    left_s, off_s, held_s = whole_s - (now - stop).total_seconds(), whole_s * DOWNTIME_SPREAD, _held_s(task, now)
+    if left_s + off_s <= 0:
+        return None
+    work_s = max(left_s, 0.0)
+    return Eta(held_s + work_s, held_s + max(left_s - off_s, 0.0), held_s + left_s + off_s, (work_s,))
 
 
 def _left_of_batches(task: Task, took: Mapping[int, _Took], paces: _Paces, now: datetime) -> list[_Left] | None:

@@ -30,6 +30,7 @@ from shardlift.planning.plan.downtime import downtime_forecast
 from shardlift.planning.plan.planner import draft_plan, plan_upgrade
 from shardlift.planning.plan.spare_nodes import spare_nodes
 from shardlift.planning.rules.availability import single_copies
+from shardlift.planning.rules.downtime import with_downtime_offer
 from shardlift.planning.rules.lists import ALONE
 from shardlift.planning.rules.placement import unfitting
 from shardlift.planning.rules.returning import copies_can_return, unassignable_copies
@@ -46,6 +47,11 @@ def plan_and_forecast(rule_input: RuleInput) -> tuple[Plan | None, Forecast | No
 
     The dry run takes place all the same, so that one answer has all obstacles. It is None if there is nothing to do.
     """
+    plan, dry_run, findings = _planned(rule_input)
+    return plan, dry_run, with_downtime_offer(rule_input, findings)
+
+
+def _planned(rule_input: RuleInput) -> tuple[Plan | None, Forecast | None, tuple[Finding, ...]]:
     plan, findings = plan_upgrade(rule_input)
     if len(rule_input.cluster.nodes) == 1 and any(finding.rule == "data_nodes_minimum" for finding in findings):
         return None, None, tuple(finding for finding in findings if finding.rule in ALONE)

@@ -8,7 +8,6 @@ from shardlift.model import Finding, IndexSeen, Strategy, TaskKind
 from shardlift.planning.advice.changes import change_indices
 from shardlift.planning.plan.votes import expected_electorate, moved_masters, temporary_master_problem
 from shardlift.planning.roles import expected_data, expected_masters
-from shardlift.planning.rules.downtime import downtime_offer, or_downtime
 from shardlift.planning.rules.leftovers import foreign_excludes
 from shardlift.planning.rules.placement import evacuation_room
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
@@ -133,7 +132,7 @@ def data_nodes_minimum(rule_input: RuleInput) -> Iterator[Finding]:
         yield blocks(
             reason="a cluster of one node cannot be upgraded without a downtime",
             evidence=f"its only node is {some(names) or 'unknown'}",
-            remedy=downtime_offer(rule_input),
+            remedy="add two nodes first",
         )
         return
     stays = rule_input.strategy.keeps_data and upgrades
@@ -143,8 +142,7 @@ def data_nodes_minimum(rule_input: RuleInput) -> Iterator[Finding]:
             reason=f"{'a rolling upgrade' if upgrades else 'a change of zones'} needs at least {least} data nodes",
             evidence=f"{len(names)} known: {some(names) or 'none'}",
             remedy=f"add {counted(least - len(names), 'data node')} first"
-            + (", or use --strategy in_place" if upgrades and len(names) == _DATA_NODES_MIN - 1 else "")
-            + (or_downtime(rule_input) if len(names) == 1 else ""),
+            + (", or use --strategy in_place" if upgrades and len(names) == _DATA_NODES_MIN - 1 else ""),
         )
 
 
@@ -171,8 +169,7 @@ def master_quorum(rule_input: RuleInput) -> Iterator[Finding]:
         yield blocks(
             reason=f"with fewer than {MASTERS_MIN} master-eligible nodes, the cluster can halt if one stops",
             evidence=f"master-eligible nodes: {some(sorted(masters)) or 'none'}",
-            remedy=f"add {counted(MASTERS_MIN - len(masters), 'master-eligible node')}, then try again"
-            + or_downtime(rule_input),
+            remedy=f"add {counted(MASTERS_MIN - len(masters), 'master-eligible node')}, then try again",
         )
         return
     problem = _election_problem(rule_input, masters)

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
-from shardlift.model import ALLOCATION_ENABLE, Finding, HostSeen, TaskKind
+from shardlift.model import ALLOCATION_ENABLE, Finding, HostSeen, Severity, TaskKind
+from shardlift.model.finding import FindingTag
+from shardlift.planning.advice.blocked_copies import RULE
 from shardlift.planning.estimates.downtime import downtime_words
 from shardlift.planning.roles import expected_data, expected_masters
 from shardlift.planning.rules.leftovers import READ_ONLY
@@ -14,6 +17,7 @@ from shardlift.text.printed import command
 from shardlift.text.readable import counted, some
 
 _HARMLESS = {ALLOCATION_ENABLE: "all", **dict.fromkeys(READ_ONLY, "false")}
+_TOO_SMALL = frozenset({"data_nodes_minimum", "master_quorum", "last_started_copy", RULE})
 _RECOVER_AFTER_TIME = "gateway.recover_after_time"
 
 
@@ -24,16 +28,21 @@ def needs_downtime(rule_input: RuleInput) -> bool:
     return not can_roll(len(expected_masters(rule_input)), len(expected_data(rule_input)))
 
 
-def downtime_offer(rule_input: RuleInput) -> str:
+def _offer(rule_input: RuleInput) -> str:
     """Return the remedy for such a cluster."""
     some_only = rule_input.chosen is not None and len(rule_input.chosen) < len(rule_input.cluster.nodes)
     how = "restart all nodes with --downtime" if some_only else "use --downtime"
-    return f"{how}: clients then get no answer for {downtime_words(rule_input.node_s)}"
+    source = "a guess" if rule_input.node_s is None else "by the cluster's last task"
+    return f"{how}: all nodes then stop together, for {downtime_words(rule_input.node_s)} ({source})"
 
 
-def or_downtime(rule_input: RuleInput) -> str:
-    """Return the end of a remedy that offers it. Empty if the cluster needs none, or if the task has begun."""
-    return f"; or {downtime_offer(rule_input)}" if rule_input.node is None and needs_downtime(rule_input) else ""
+def with_downtime_offer(rule_input: RuleInput, findings: tuple[Finding, ...]) -> tuple[Finding, ...]:
+    """Return the findings of a plan. The first that refuses it for the size of the cluster offers a downtime."""
+    first = next((one for one in findings if one.severity is Severity.BLOCK and one.rule in _TOO_SMALL), None)
+    if first is None or not needs_downtime(rule_input):
+        return findings
+    offer = replace(first, remedy=f"{first.remedy}; or {_offer(rule_input)}", tag=FindingTag.DOWNTIME_POSSIBLE)
+    return tuple(offer if one is first else one for one in findings)
 
 
 def downtime_needed(rule_input: RuleInput) -> Iterator[Finding]:

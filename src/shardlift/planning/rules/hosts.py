@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 from shardlift.model import EngineKind, Finding, HostReport, Image, IndexSeen, Version
+from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.changes import delete_index
 from shardlift.planning.advice.system_indices import disposable, is_system, rebuild_by_engine
 from shardlift.planning.paths.versions import cannot_open, hop_allowed, opens_read_only
@@ -266,6 +267,7 @@ def _package_obtainable(name: str, host: HostReport, image: Image) -> Iterator[F
             evidence=f"{host.installed.version} is missing; it has {', '.join(host.offered[-5:])}",
             remedy="give that package to Shardlift (`shardlift image add FILE`), or accept that a node that fails "
             "needs a repair",
+            tag=FindingTag.NO_OLD_PACKAGE,
         )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from shardlift.model import Finding, NodeSeen, TaskKind, free_at_low, thresholds_enabled
 from shardlift.model.disk import free_at_flood_stage, free_at_high
@@ -56,7 +57,8 @@ def way_back_exists(rule_input: RuleInput) -> Iterator[Finding]:
             remedy=remedy,
         )
     if not (rule_input.snapshot_first or rule_input.backup_check):  # `indices_backed_up` says the same
-        yield from snapshot_needed(rule_input, snapshot_option(rule_input))
+        for one in snapshot_needed(rule_input, snapshot_option(rule_input)):
+            yield replace(one, reason=f"this upgrade cannot be rolled back, and {one.reason}")
 
 
 def _obstacles(rule_input: RuleInput) -> Iterator[tuple[str, str, str]]:

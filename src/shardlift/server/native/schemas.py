@@ -582,6 +582,7 @@ class CheckAnswer(Document):
     )
     rules_held: list[str] = Field(default=[], description="Rules that had something to judge, and found nothing")
     elected_master: str | None = Field(default=None, description="Name of that node; null if there is none")
+    downtime: bool = Field(default=False, description="Whether all nodes would stop together")
     summary: SummaryDocument | None = Field(default=None, description="The verdict")
 
 
@@ -818,6 +819,7 @@ class HopReportDocument(Document):
     elected_master: str | None = Field(
         default=None, validation_alias=AliasPath("check", "elected_master"), description="As in a check, today"
     )
+    downtime: bool = Field(default=False, validation_alias=AliasPath("check", "downtime"), description="As in a check")
 
 
 class UpgradePathReportDocument(Document):

@@ -71,7 +71,9 @@ def refused_as_checked(found: Located, request: UpgradeRequest | Move) -> Iterat
         if error.findings:
             cluster = found.cluster
             wish = (
-                of_check.upgrade_wish(found.service.backend.target(cluster, request.image))
+                of_check.upgrade_wish(
+                    found.service.backend.target(cluster, request.image), downtime=request.policy.downtime
+                )
                 if isinstance(request, UpgradeRequest)
                 else of_check.move_wish(cluster, request)
             )

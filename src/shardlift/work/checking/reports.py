@@ -5,11 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from shardlift.model import Finding, Forecast, Plan, PlannedHop, Severity, Strategy
+from shardlift.model.finding import FindingTag
 from shardlift.planning.paths.versions import breaking_changes
 from shardlift.planning.rules.hosts import target_differs
 from shardlift.planning.rules.lists import rules_held
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.snapshots import LastSnapshots, last_snapshots
+from shardlift.planning.way_back import WayBack, first_way_back
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +34,7 @@ class CheckReport:
     the upgrade would change in configuration files, if a rehearsal has shown it. `snapshots`: None for a later hop.
     `read_first`: the vendor's page about breaking changes, None without a new major version.
     `rules_held`: the rules that had something to judge, and found nothing. `elected_master`: its name.
+    `downtime`: all nodes would stop together. `way_back`: what undoes an upgrade first.
     """
 
     cluster_id: str
@@ -45,6 +48,8 @@ class CheckReport:
     read_first: str | None = None
     rules_held: tuple[str, ...] = ()
     elected_master: str | None = None
+    downtime: bool = False
+    way_back: WayBack = WayBack.SNAPSHOT
 
     @classmethod
     def of(
@@ -58,6 +63,8 @@ class CheckReport:
             read_first=breaking_changes({(node.engine, node.version) for node in seen.nodes}, asked.image),
             rules_held=rules_held(asked, findings),
             elected_master=seen.elected,
+            downtime=asked.downtime,
+            way_back=first_way_back(asked, findings, forecast),
         )  # fmt: skip
 
     def unless_up_to_date(self) -> CheckReport:
@@ -68,6 +75,11 @@ class CheckReport:
     @property
     def blocking(self) -> tuple[Finding, ...]:
         return tuple(f for f in self.findings if f.severity is Severity.BLOCK)
+
+    @property
+    def needs_downtime(self) -> bool:
+        """Whether the rules refuse the request because the cluster cannot go on while a node is away."""
+        return any(finding.tag is FindingTag.DOWNTIME_POSSIBLE for finding in self.findings)
 
 
 @dataclass(frozen=True, slots=True)

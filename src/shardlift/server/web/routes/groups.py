@@ -133,7 +133,7 @@ async def begin_group(visit: Visit, operation_id: str) -> Response:
     if await _has_begun(visit, operation_id):
         raise UsageError("this group has begun already", remedy="go back and reload the page, to see how far it is")
     result, form = _result(visit, operation_id), Form(visit.form)
-    given = {**visit.form, "image": result.image.id, "chosen": "yes"}
+    given = {**visit.form, "image": result.image.id, "chosen": "yes", "downtime": ""}
     try:
         requests = [
             request_of(visit.service, one, form_of(one, given)) for one in _in_order(await _ticked(visit), form)

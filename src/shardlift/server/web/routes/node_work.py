@@ -31,7 +31,7 @@ from shardlift.summary import of_check, standings, summaries
 
 router = APIRouter()
 
-_FIELDS = ("node", "zone", "target", "host", "dead", "reboot", "window")
+_FIELDS = ("node", "zone", "target", "host", "dead", "reboot", "window", "downtime")
 _THEIR_NAMES = {"value": "node", "source_az": "zone", "target_az": "target"}
 
 
@@ -44,7 +44,7 @@ class Kind(StrEnum):
 def _request(visit: Visitor, cluster: Cluster, kind: Kind, form: Form) -> Move:
     policy = replace(form.policy(), by_hand=not isinstance(visit.service.backend.hosts(cluster), Driver))
     if kind is Kind.RESTART:
-        policy = replace(policy, reboot=form["reboot"] == "yes")
+        policy = replace(policy, reboot=form["reboot"] == "yes", downtime=form["downtime"] == "yes")
         return RestartRequest(cluster.id, "node" if form["node"] else "role", form["node"] or "all", policy)
     if kind is Kind.MOVE:
         return MigrateRequest(cluster.id, form["zone"], form["target"], policy=policy)

@@ -37,16 +37,22 @@ router = APIRouter()
 # `chosen`: the values come from the form, so a missing tick means no.
 FIELDS = (
     "image", "chosen", "canary", "snapshot", "window", *LIMITS, "strategy", "batch_size", "backup_check", "load_check",
-    "unrehearsed", "reindex",
+    "unrehearsed", "reindex", "downtime",
 )  # fmt: skip
 _BATCH_MAX = 1000
 
 
 def form_of(cluster: Cluster, given: Mapping[str, str]) -> Form:
-    """Return what a person has chosen. Before that, an adopted cluster has its canary, as in the API."""
+    """Return what a person has chosen. Before that, an adopted cluster has its canary, as in the API.
+
+    A downtime removes that tick, because nobody can tell whether the person has set it.
+    """
     values = {name: given[name] for name in FIELDS if given.get(name)}
     usual = {"canary": "yes"} if kind_of(cluster.driver).canary and "chosen" not in values else {}
-    return Form({**usual, **values, "chosen": "yes"})
+    values = {**usual, **values, "chosen": "yes"}
+    if values.get("downtime") == "yes":
+        values.pop("canary", None)
+    return Form(values)
 
 
 def request_of(service: Service, cluster: Cluster, form: Form) -> UpgradeRequest:
@@ -59,14 +65,15 @@ def request_of(service: Service, cluster: Cluster, form: Form) -> UpgradeRequest
     batch = form["batch_size"] or "1"
     if not (batch.isdecimal() and len(batch) <= len(str(_BATCH_MAX)) and 1 <= int(batch) <= _BATCH_MAX):
         raise UsageError(f"{batch!r} is no number of nodes", field="batch_size", remedy=f"give 1 to {_BATCH_MAX}")
+    by_hand, downtime = not isinstance(service.backend.hosts(cluster), Driver), form["downtime"] == "yes"
     return UpgradeRequest(
         cluster.id,
         form["image"],
-        strategy,
+        None if downtime and strategy is cluster.strategy else strategy,  # the form always has one
         backup_check=form["backup_check"] == "yes",
         load_check=form["load_check"] == "yes",
         batch_size=int(batch),
-        policy=replace(form.policy(), by_hand=not isinstance(service.backend.hosts(cluster), Driver)),
+        policy=replace(form.policy(), by_hand=by_hand, downtime=downtime),
         rehearse=False if form["unrehearsed"] == "yes" else None,
     )
 
@@ -178,6 +185,11 @@ async def begin_upgrade(visit: Visit, name: str) -> Response:
         if visit.form.get("planned", form["image"]) != form["image"]:
             raise UsageError(
                 "this is another release than that of the plan", field="other", remedy="read its plan, then start"
+            )
+        if visit.form.get("planned_downtime", "") != form["downtime"]:
+            with_it = "without" if request.policy.downtime else "with"
+            raise UsageError(
+                f"the plan was made {with_it} a downtime", field="other", remedy="read the new plan, then start"
             )
         reindex = form["reindex"] == "yes"
         if form["snapshot"] == "yes":

@@ -106,7 +106,8 @@ def planned_rules(plan: Plan | None, policy: Policy) -> Iterator[tuple[str, str]
 
 def _of_plan(plan: Plan) -> Iterator[tuple[str, str]]:
     most = max(map(len, plan.batches), default=1)
-    yield "Order", "One node at a time" if most == 1 else f"Up to {most} nodes at a time"
+    rolling = "One node at a time" if most == 1 else f"Up to {most} nodes at a time"
+    yield "Order", "All nodes together, with a downtime" if plan.downtime else rolling
     emptied = plan.strategy.keeps_data and any(node.fresh_data for node in plan.nodes)
     yield "The data of a node", "It is rebuilt from the other copies" if emptied else STRATEGIES[plan.strategy][0]
     if zones := sorted({node.to_zone for node in plan.nodes if node.to_zone}):

@@ -1,0 +1,34 @@
+"""What undoes an upgrade before a snapshot is the only way back. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from enum import Enum, auto
+
+from shardlift.model import Finding, Forecast
+from shardlift.model.finding import FindingTag
+from shardlift.planning.rules.rule_input import RuleInput
+
+
+class WayBack(Enum):
+    """The first way back.
+
+    `REJECT`: of the canary, while it waits. `ROLLBACK`: of all nodes, until the upgrade is finalized. `NO_OLD_PACKAGE`:
+    the host of the canary cannot get its old version again. `SNAPSHOT`: there is no other.
+    """
+
+    REJECT = auto()
+    ROLLBACK = auto()
+    NO_OLD_PACKAGE = auto()
+    SNAPSHOT = auto()
+
+
+def first_way_back(asked: RuleInput, findings: Collection[Finding], forecast: Forecast | None) -> WayBack:
+    """Return it for an upgrade. A canary returns only if no other node runs the new version by then."""
+    if asked.keeps:
+        return WayBack.ROLLBACK
+    first = not asked.out and len(asked.waiting) == len(asked.cluster.nodes)
+    if not (asked.canary and first and forecast is not None):
+        return WayBack.SNAPSHOT
+    lacking = {one.subject for one in findings if one.tag is FindingTag.NO_OLD_PACKAGE}
+    return WayBack.NO_OLD_PACKAGE if forecast.nodes[0].name in lacking else WayBack.REJECT
