@@ -47,6 +47,9 @@ LEDGER: dict[str, Tried | Untried] = {
     ),
     "blocked_copies.not_asked_finding": Tried(1, f"{_CASES}test_the_engine_answers_each_question_that_a_remedy_names"),
     "cluster_state._surplus_replicas": Tried(1),
+    "downtime.no_transient_settings": Untried(
+        1, "its trouble needs a stop of all nodes; `leftovers.allocation_enabled` tries the same removal"
+    ),
     "hosts._rebuild": Tried(2, _RUNBOOK),
     "leftovers.allocation_enabled": Tried(2),
     "leftovers.archived_removal": Tried(1, _UPGRADED),
@@ -99,11 +102,16 @@ LEDGER: dict[str, Tried | Untried] = {
     "runbook._restore": Tried(1, _RUNBOOK),
     "runbook._upgrade": Tried(4, _RUNBOOK, but="a name with a comma"),
     "runbook._upgrade_modes": Untried(1, _MODULE.format("x-pack-ml")),
+    "runbook._with_downtime": Untried(3, "`runbook._upgrade` tries the same requests, but not around a full stop"),
     "undo_log.__init__": Tried(1, _UPGRADED),
     # Commands on hosts
     "by_hand._deb": Tried(2, _LINE),
+    "by_hand._downloads": Tried(1, _LINE, but="the download of a plugin, because the test hosts reach no vendor"),
     "by_hand._fit_jvm_options": Tried(1, _LINE),
-    "by_hand._steps": Tried(8, _LINE, but="elasticsearch-oss, whose packages we cannot get"),
+    "by_hand._steps": Tried(7, _LINE, but="elasticsearch-oss, whose packages we cannot get"),
+    "by_hand.before_downtime": Tried(
+        2, "long/hosts/test_printed_line.py::test_the_lines_of_a_downtime_download_then_stop_and_only_then_start"
+    ),
     "by_hand.restart_instruction": Tried(1, _UNIT, but="the units of Wazuh and Graylog"),
     "by_hand.upgrade_commands": Tried(1, _LINE),
     "of_cluster._repairs": Tried(2, f"{_HOSTS}test_the_commands_of_the_page_show_why_an_engine_ended_and_start_it"),

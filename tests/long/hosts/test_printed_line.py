@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from shardlift.model import PluginSeen
-from shardlift.planning.advice.by_hand import upgrade_commands
+from shardlift.planning.advice.by_hand import before_downtime, upgrade_commands
 from tests.hosts.packages import fakes
 from tests.hosts.rack import Rack
 from tests.support.clusters.observations import member
@@ -38,3 +38,16 @@ def test_the_printed_line_upgrades_a_host_and_starts_its_engine_once(rack: Rack)
     ]
     found = rack.run("h1", "sudo grep -rl Xmx300m /etc/opensearch").split()
     assert sorted(found) == [f"/etc/opensearch/jvm.options{end}" for end in ("", ".before-3.4.0")]
+
+
+def test_the_lines_of_a_downtime_download_then_stop_and_only_then_start(rack: Rack) -> None:
+    rack.renew("h1")
+    rack.boot("h1")
+    rack.run("h1", INSTALL.replace("FAKES", fakes().name))
+    node, image = member("data-1", installed_as="deb"), make_image("3.4.0")
+    state = f"{STARTS}; dpkg-query -Wf '${{Version}}' opensearch"
+    states = []
+    for line in (*before_downtime(node, image), upgrade_commands(node, image)):
+        rack.run("h1", str(line))
+        states.append(rack.run("h1", state).split())
+    assert states == [["1", "active", "2.19.4"], ["1", "inactive", "2.19.4"], ["2", "active", "3.4.0"]]
