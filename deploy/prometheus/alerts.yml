@@ -10,6 +10,22 @@ groups:
         annotations:
           summary: "The task of {{ $labels.cluster }} has failed"
           description: "Read the cause on the page or with `shardlift task list {{ $labels.cluster }}`, remove it, and retry."
+      - alert: ShardliftUpgradeReturned
+        expr: |
+          max by (project, cluster) (shardlift_task_info{state="returned"}) == 1
+          unless max by (project, cluster) (shardlift_task_info{state="returned"} offset 1d)
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The upgrade of {{ $labels.cluster }} has failed, and all nodes run their old version again"
+          description: "No write is lost. Read the cause on the page or with `shardlift status {{ $labels.cluster }}`."
+      - alert: ShardliftFilesKeptTooLong
+        expr: time() - max by (project, cluster) (shardlift_kept_since_timestamp_seconds) > 7 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.cluster }} has kept files for a rollback for a week"
+          description: "They need more and more disk space. `shardlift task finalize {{ $labels.cluster }}` frees them."
       - alert: ShardliftTaskStalled
         expr: |
           time() - max by (project, cluster) (shardlift_task_last_progress_timestamp_seconds) > 1800

@@ -56,6 +56,18 @@ SCRIPTS = {
         0 audit verify
         0 cluster delete NAME --yes
     """,
+    "the way back": f"""
+        0 cluster create NAME --image opensearch:2.19.4 --nodes 2 {SIMULATED}
+        0 upgrade NAME --to 3.4 --downtime --watch
+        0 status NAME
+        2 task rollback NAME
+        0 task rollback NAME --yes --watch
+        0 fault add NAME no-start --node 2
+        1 upgrade NAME --to 3.4 --downtime --watch
+        0 status
+        0 task list NAME
+        3 task finalize NAME
+    """,
     "paths": f"""
         0 cluster create NAME --image opensearch:1.3.20 {SIMULATED}
         3 check NAME --to 3.4

@@ -15,6 +15,7 @@ from shardlift.access.audit import note
 from shardlift.access.rights import Right, guarded, needs
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.model import TaskKind
+from shardlift.model.task import NEW_IMAGE
 from shardlift.store.keys import KeyStore
 from shardlift.system.clock import Clock
 
@@ -31,7 +32,7 @@ class Action(StrEnum):
 
 
 ACTION_OF = {
-    TaskKind.UPGRADING: Action.UPGRADE,
+    **dict.fromkeys(NEW_IMAGE, Action.UPGRADE),
     TaskKind.AZ_MIGRATION: Action.AZ_MIGRATE,
     TaskKind.REPLACING: Action.REPLACE,
     TaskKind.REBOOTING: Action.RESTART,

@@ -48,8 +48,11 @@ _OPENINGS = {"started": "Shardlift has started to work on {}.", "stalled": "Noth
 _log = structlog.get_logger(__name__)
 
 
-def events_of(task: Task, now: datetime) -> Iterator[tuple[str, str]]:
-    """Yield what people should know about the task: the kind, and a name that is unique for the task."""
+def events_of(task: Task, now: datetime, *, returned: bool = False) -> Iterator[tuple[str, str]]:
+    """Yield what people should know about the task: the kind, and a name that is unique for the task.
+
+    `returned`: it has failed, and Shardlift has begun its rollback by itself.
+    """
     phase = phase_of(task)
     if task.status is TaskStatus.RUNNING:
         if phase is not Phase.QUEUE:
@@ -58,7 +61,7 @@ def events_of(task: Task, now: datetime) -> Iterator[tuple[str, str]]:
             yield "waits", f"waits-{_FOR_PEOPLE[phase]}-{len(task.completed)}-{task.execute_times}"
         elif phase in _MOVING and _at_work(task) and now - task.moved_at >= _STALLED:
             yield "stalled", f"stalled-{task.moved_at.timestamp():.0f}"
-    elif phase is Phase.FAILED:
+    elif phase is Phase.FAILED or returned:
         yield "failed", f"failed-{task.execute_times}"
     else:
         yield "finished", "finished"
@@ -121,7 +124,9 @@ class Notices:
         if not fresh:
             return
         known = await self._store.known([task.id for task in fresh])
-        news = [(task, *one) for task in fresh for one in events_of(task, now) if (task.id, one[1]) not in known]
+        returned = {task.plan.undoes for task in fresh if task.plan.automatic}
+        events = ((task, *one) for task in fresh for one in events_of(task, now, returned=task.id in returned))
+        news = [(task, kind, event) for task, kind, event in events if (task.id, event) not in known]
         clusters = {one.id: one for one in (await self._service.clusters()).items} if news else {}
         rows = []
         for task, kind, event in news:

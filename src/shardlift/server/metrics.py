@@ -13,7 +13,7 @@ from starlette.responses import Response
 
 from shardlift import __version__
 from shardlift.access.rights import Level, Right, serves
-from shardlift.model import StepStatus, Task, TaskStatus, open_at
+from shardlift.model import Cluster, StepStatus, Task, TaskStatus, open_at
 from shardlift.planning.estimates.eta import eta
 from shardlift.server.auth.callers import Caller, authenticate, permit_route
 from shardlift.service.service import Service
@@ -62,7 +62,7 @@ async def metrics_text(service: Service, project_id: str | None) -> bytes:
     watched = [(names[cluster_id], task) for cluster_id, task in tasks.items()]
     held = await held_settings(service.store.database)
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_Families([*_families(watched, now), _held(names, tasks, held)]))
+    registry.register(_Families([*_families(watched, now), _held(names, tasks, held), _kept(names, clusters)]))
     return generate_latest(registry)
 
 
@@ -79,6 +79,8 @@ def task_state(task: Task) -> str:
     phase = phase_of(task)
     if phase is Phase.STOPPED and task.status is TaskStatus.FAILED:
         return "aborted"  # nobody has to repair it
+    if phase is Phase.DONE and task.plan.automatic:
+        return "returned"  # its upgrade has failed, and is no longer the newest task
     return _STATES.get(phase, str(task.status).lower())
 
 
@@ -130,6 +132,14 @@ def _closes_s(task: Task, now: datetime) -> float:
     return (max(ends) - now).total_seconds()
 
 
+def _kept(names: dict[str, tuple[str, str]], clusters: Iterable[Cluster]) -> Metric:
+    family = _gauge("shardlift_kept_since_timestamp_seconds", "Since when the hosts keep files for a rollback")
+    for one in clusters:
+        if one.kept is not None:
+            family.add_metric(names[one.id], one.kept.since.timestamp())
+    return family
+
+
 def _held(names: dict[str, tuple[str, str]], tasks: dict[str, Task], held: Iterable[tuple[str, str, str]]) -> Metric:
     """Return the settings that are still changed although no task needs them."""
     family = _gauge(
@@ -139,7 +149,7 @@ def _held(names: dict[str, tuple[str, str]], tasks: dict[str, Task], held: Itera
     )
     for cluster_id, task_id, setting in sorted(set(held)):
         task = tasks.get(cluster_id)
-        running = task is not None and task.id == task_id and task.status is TaskStatus.RUNNING
+        running = task is not None and task_id in {task.id, task.plan.undoes} and task.status is TaskStatus.RUNNING
         if cluster_id in names and not running:
             family.add_metric([*names[cluster_id], setting], 1)
     return family

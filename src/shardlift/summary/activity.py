@@ -28,6 +28,8 @@ _REQUESTS = {
     "resume the task": "resume",
     "retry the task": "retry",
     "end the task": "abort",
+    "roll the upgrade back": "rollback roll_back",
+    "free the kept files": "finalize",
     "change the task": "act",
     "change maintenance windows or gates": "policy change_rules",
     "stop an operation": "operation.abort abort_job abort_operation",

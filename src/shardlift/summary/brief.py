@@ -6,11 +6,12 @@ from datetime import timedelta
 
 from shardlift.model import Health, WaitKind
 from shardlift.summary.failure import cause_of
+from shardlift.summary.kept_files import kept_words
 from shardlift.summary.of_cluster import too_old
-from shardlift.summary.of_task import at_work, closed_gates, ends_in_s
+from shardlift.summary.of_task import at_work, back_soon, closed_gates, ends_in_s
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing, Trouble
-from shardlift.summary.wording import about, at_time, count, message, named, some_are, text, when
+from shardlift.summary.wording import NOUNS, about, at_time, count, message, named, some_are, text, when
 
 
 def brief(one: Standing, *, may_act: bool) -> tuple[str, str]:
@@ -51,6 +52,8 @@ def _work(one: Standing, may_act: bool) -> tuple[str, str]:
     runs, goes_on = at_work(one).capitalize(), "Continues" if task.begun_at else "Begins"
     if left_s is not None:
         runs = text("{}, done in {} ({})", runs, about(left_s), when(one.now + timedelta(seconds=left_s), one.now))
+    if one.in_downtime:
+        runs = text("Down as planned for its {}{}", NOUNS[task.kind], back_soon(one))
     opens = at_time(at, one.now) if one.phase is Phase.WINDOW and (at := one.opens_at) else ""
     cause = message(cause_of(one.failure)) if one.failure else ""
     gates = ", ".join(closed_gates(task.waits))
@@ -75,7 +78,12 @@ def _idle(one: Standing) -> str:
         return "Has not answered yet"
     if one.is_mixed:
         return "Runs two versions"
+    kept = "" if one.cluster.kept is None else kept_words(one.cluster.kept, one.now)
     if health.status is not Health.GREEN:
         missing = count(health.unassigned + health.initializing, "copy is", "copies are")
-        return f"{health.status.capitalize()}: {missing} missing"
+        return text("{}: {} missing{}", health.status.capitalize(), missing, kept and text("; keeps {}", kept))
+    if kept:
+        return text("Keeps {}", kept)
+    if one.task is not None and one.task.plan.automatic and one.phase is Phase.DONE:
+        return f"Its upgrade has failed, and it has returned to {one.cluster.version}"
     return "Up to date" if one.newer is None else f"{one.newer.version} is available"

@@ -24,6 +24,8 @@ class ActionKind(StrEnum):
     RESUME = auto()
     APPROVE = auto()
     RETRY = auto()
+    ROLLBACK = auto()
+    FINALIZE = auto()
     CHECK_UPGRADE = auto()
     RESUME_PATH = auto()
     REBUILD_FOR_PATH = auto()
@@ -78,6 +80,7 @@ class Summary:
     """`sentence` has no full stop. `commands`: what an operator must run on a host now.
 
     Of a failure: `log` has the engine's lines around its `cause`, and `error` everything for a bug report.
+    `way_back`: while the hosts keep files for a rollback, the ways to end that. A person chooses one, or none.
     """
 
     state: State
@@ -90,6 +93,7 @@ class Summary:
     log: tuple[str, ...] = ()
     cause: str = ""
     error: str = ""
+    way_back: tuple[Step, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,4 +107,4 @@ class AuditRecord:
 
     @property
     def begins(self) -> bool:
-        return self.action in {"upgrade", "route.begin", "restart", "replace", "az_migrate"}
+        return self.action in {"upgrade", "route.begin", "restart", "replace", "az_migrate", "rollback"}

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from shardlift.model import TaskKind, TaskStatus
+from shardlift.model import TaskStatus
+from shardlift.model.downtime import left_down
+from shardlift.model.task import NEW_IMAGE
 from shardlift.model.time_series import Served
 from shardlift.planning.snapshots import LastSnapshots
 from shardlift.summary.data import Fact
@@ -27,7 +29,7 @@ def must_act(standing: Standing, *, may_act: bool, answer: str = "No", why: str 
         return Fact(label, "Yes", "The cluster is red")
     if standing.seen.flooded:
         return Fact(label, "Yes", text("{} out of disk space", some_are(standing.seen.flooded)))
-    if standing.seen.health is None and answer == "No" and not standing.away:
+    if standing.seen.health is None and answer == "No" and not (standing.away or standing.in_downtime):
         return Fact(label, "Not known yet", "Shardlift is asking the cluster")
     return Fact(label, answer, why)
 
@@ -36,9 +38,7 @@ def users(standing: Standing) -> Fact:
     """Return whether users notice something."""
     label, seen = "Are users affected?", standing.seen
     if seen.health is None:
-        if seen.since is None:
-            return Fact(label, "Not known yet", "Shardlift is asking the cluster")
-        return Fact(label, "Nobody knows", "Shardlift gets no answer; perhaps they get none either")
+        return Fact(label, *_without_answer(standing))
     if standing.trouble is Trouble.RED or seen.flooded:
         lost = f"Searches fail in {count(len(seen.lost), 'index', 'indices')}"
         full = Fact(label, "Perhaps", "Writes fail in each index that has a shard on a full disk")
@@ -51,6 +51,16 @@ def users(standing: Standing) -> Fact:
             label, "No", f"{count(seen.health.unassigned, 'copy is', 'copies are')} missing: stop no other node"
         )
     return Fact(label, "No", _searches(seen.load, before))
+
+
+def _without_answer(standing: Standing) -> tuple[str, str]:
+    if standing.in_downtime:
+        return "Yes", "They get no answer until the downtime ends"
+    if standing.seen.since is None:
+        return "Not known yet", "Shardlift is asking the cluster"
+    if standing.task is not None and left_down(standing.task) and not standing.superseded:
+        return "Yes", "They get no answer"
+    return "Nobody knows", "Shardlift gets no answer; perhaps they get none either"
 
 
 def _slower(now: Served, before: Served | None) -> str:
@@ -77,7 +87,7 @@ def _searches(now: Served | None, before: Served | None) -> str:
 def version(standing: Standing) -> Fact:
     """Return the release, or from which one to which one the task leads."""
     cluster, task, target = standing.cluster, standing.task, standing.target
-    if task is None or task.kind is not TaskKind.UPGRADING or target is None:
+    if task is None or task.kind not in NEW_IMAGE or target is None:
         return Fact("Version", release(cluster.engine, cluster.version))
     before = next((node.from_version for node in task.plan.nodes if node.from_version), str(cluster.version))
     other = cluster.engine is not target.engine and task.status is not TaskStatus.SUCCESS

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from shardlift.model import StepRow
+from shardlift.model import StepRow, SubStep
 from shardlift.model.task import cause_from
 from shardlift.summary.wording import cut
 
@@ -12,6 +12,11 @@ _LOG_LINES = 12
 def cause_of(row: StepRow) -> str:
     """Return why a sub-step has failed, in a few words: what the engine's log says, or else Shardlift's error."""
     return cut(whole_cause(row))
+
+
+def what_failed(row: StepRow) -> str:
+    """Return words that continue the name of its node."""
+    return "does not start" if row.order == SubStep.NODE_START else f"has failed at its {row.name.lower()}"
 
 
 def whole_cause(row: StepRow) -> str:

@@ -5,10 +5,14 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from shardlift.model import Health, Task, TaskKind, TaskStatus
+from shardlift.model.downtime import downtime_s
+from shardlift.model.task import NEW_IMAGE
 from shardlift.summary.facts import users
 from shardlift.summary.of_task import result_of
 from shardlift.summary.standing import Standing, last_turn
 from shardlift.summary.wording import NOUNS, count, release, some, span
+
+_COUNTED = frozenset({TaskKind.UPGRADING, TaskKind.ROLLING_BACK})
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,13 +34,16 @@ def live(standing: Standing) -> Live:
     if task is None:
         return Live("", "", *now, "", "")
     end = _result(standing, task) if task.status is TaskStatus.SUCCESS else "", _notes(standing, task)
-    if task.kind is TaskKind.UPGRADING and target is not None:
-        return Live(f"upgrade to {release(target.engine, target.version)}", str(target.version), *now, *end)
+    if task.kind in NEW_IMAGE and target is not None:
+        what = "return of the canary" if task.kind is TaskKind.REJECTING else NOUNS[task.kind]
+        return Live(f"{what} to {release(target.engine, target.version)}", str(target.version), *now, *end)
     return Live(f"{NOUNS[task.kind]} of {count(len(task.total), 'node')}", "", *now, *end)
 
 
 def _health(standing: Standing) -> str:
     health = standing.seen.health
+    if standing.in_downtime:
+        return "down as planned"
     if health is None:
         return "" if standing.seen.since is None else "does not answer"
     if standing.down:
@@ -55,7 +62,7 @@ def _health(standing: Standing) -> str:
 
 def _clients(standing: Standing) -> str:
     if standing.seen.health is None:
-        return ""
+        return "get no answer until the downtime ends" if standing.in_downtime else ""
     fact = users(standing)
     return f"{fact.why[:1].lower()}{fact.why[1:]}"
 
@@ -71,6 +78,8 @@ def _releases(standing: Standing) -> str:
 def _notes(standing: Standing, task: Task) -> str:
     """Return the task's message without the cause, which the summary has: the way back, and what is not restored."""
     row, said = standing.failure, task.fail_message or ""
+    if standing.undone_by is not None and task.status is not TaskStatus.SUCCESS:
+        return ""  # the summary says how it was turned round
     cause = f"{row.node}, sub-step {row.order} ({row.name}): {row.evidence.get('error')}" if row else ""
     return said.removeprefix(cause).removeprefix("; ")
 
@@ -80,6 +89,9 @@ def _result(standing: Standing, task: Task) -> str:
     ended = task.ended_at or standing.now
     took, seen = span((ended - (task.begun_at or task.created_at)).total_seconds()), standing.seen
     how = [str(seen.health.status)] if seen.health and not standing.superseded and seen.at >= last_turn(task) else []
+    how += [f"down for {span(down_s)}"] if (down_s := downtime_s(task)) is not None else []
     how += [] if task.fail_message else ["all settings restored"]
-    work = f": {count(len(task.total), 'node')}" if task.kind is TaskKind.UPGRADING else ""
+    work = f": {count(len(task.total), 'node')}" if task.kind in _COUNTED else ""
+    if task.kind is TaskKind.REJECTING:
+        return ", ".join((f"{standing.cluster.name} {result_of(standing)}", f"after {took}", *how))
     return ", ".join((f"{standing.cluster.name} {result_of(standing)}{work} in {took}", *how))

@@ -26,6 +26,8 @@ def headline(standings: Sequence[Standing], *, may_act: bool) -> str:
         if parts := [(number, one if number == 1 else many) for number, one, many in kinds if number]:
             first = f"{parts[0][0]} of {count(total, 'cluster')} {parts[0][1]}"
             return ", and ".join((first, *(f"{number} {words}" for number, words in parts[1:])))
+    if keeping := sum(one.cluster.kept is not None for one in standings):
+        return f"{keeping} of {count(total, 'cluster')} {'keeps' if keeping == 1 else 'keep'} files for a rollback"
     if total <= 1:
         return "Your cluster needs nothing" if total else "Shardlift knows no cluster yet"
     newer = states[State.UPGRADABLE]
@@ -35,7 +37,9 @@ def headline(standings: Sequence[Standing], *, may_act: bool) -> str:
 def needs_nothing(one: Standing) -> bool:
     """Return whether a list may count the cluster instead of naming it."""
     green = one.seen.health is not None and one.seen.health.status is Health.GREEN
-    return one.state in {State.UPGRADABLE, State.OK} and green and not one.is_mixed
+    returned = one.task is not None and one.task.plan.automatic
+    news = one.is_mixed or returned or one.cluster.kept is not None
+    return one.state in {State.UPGRADABLE, State.OK} and green and not news
 
 
 def counted(quiet: Sequence[Standing], *, more: bool) -> str:

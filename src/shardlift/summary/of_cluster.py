@@ -7,10 +7,12 @@ from dataclasses import replace
 
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, ClusterStatus, EngineKind, Health, Image, TaskKind, Version, WaitKind
+from shardlift.model.downtime import left_down
 from shardlift.service.clusters.repairs import left_half_done
 from shardlift.summary.data import Action, ActionKind, Fact, State, Step, Summary
 from shardlift.summary.facts import must_act, releases, users
 from shardlift.summary.failure import around_cause, cause_of, whole_cause
+from shardlift.summary.kept_files import kept_size, why_returned
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing, Trouble
 from shardlift.summary.wording import (
@@ -30,6 +32,7 @@ from shardlift.summary.wording import (
     when,
 )
 from shardlift.text.printed import command
+from shardlift.text.readable import release_name
 
 _TODO_MAX = 3
 _LIFTS_BLOCKS = Version.parse("7.4.0")  # of Elasticsearch
@@ -64,6 +67,10 @@ def idle_summary(standing: Standing, *more: Fact) -> Summary:
             (failed, "Both versions work side by side, but shards cannot move from a new node to an old one.")
         )
         return Summary(standing.state, text("{} {}: {}", cluster.name, how, releases(standing)), detail, (rest,), facts)
+    if (kept := cluster.kept) is not None:
+        said = text("{} {}, and can still return to {}", cluster.name, how, release_name(kept.release))
+        keeps = text("Its hosts have kept {} since {}.", kept_size(kept), when(kept.since, standing.now))
+        return Summary(standing.state, said, joined((failed, keeps)), (), facts)
     if newer is None:
         return Summary(standing.state, text("{} {}, and up to date", cluster.name, how), failed, (), facts)
     said = text("{} {}, and {} is available", cluster.name, how, release(newer.engine, newer.version))
@@ -75,6 +82,8 @@ def idle_summary(standing: Standing, *more: Fact) -> Summary:
 def _last_failure(standing: Standing) -> str:
     """Return why the last task has failed. Its end does not remove the cause, so the next one would meet it again."""
     row, task = standing.failure, standing.task
+    if task is not None and task.plan.automatic and standing.phase is Phase.DONE:
+        return why_returned(standing)
     if row is None or task is None or standing.phase is not Phase.STOPPED:
         return ""
     return text("Its last {} failed at {}: {}", NOUNS[task.kind], named(row.node), message(sentence(cause_of(row))))
@@ -115,8 +124,8 @@ def trouble_summary(standing: Standing, *, may_act: bool) -> Summary:
         detail = f"The other {count(len(seen.nodes), 'node answers', 'nodes answer')} all searches."
     if failure is not None and standing.trouble is not Trouble.DOWN:
         detail = joined((detail, _last_failure(standing)))
-    if standing.task is not None and cluster.busy_with is not None and standing.trouble is not Trouble.FLOODED:
-        detail = text("{} The {} stops no further node until then.", detail, NOUNS[standing.task.kind])
+    if (task := standing.task) and cluster.busy_with is not None and standing.trouble is not Trouble.FLOODED:
+        detail = text("{} The {} stops no further node until then.", detail, NOUNS[task.kind])
     facts = (
         must_act(standing, may_act=may_act),
         users(standing),
@@ -143,6 +152,8 @@ def _make_room(standing: Standing) -> Iterator[Step]:
 def _repairs(standing: Standing) -> Iterator[Step]:
     cluster, task = standing.cluster, standing.task
     half = [name for name in standing.down if name in left_half_done(task)]
+    if task is not None and left_down(task) and cluster.kept is not None and task.kind is not TaskKind.REBOOTING:
+        return  # its nodes may have half of a release, and only the rollback is offered
     if (
         half
         and task is not None
@@ -188,7 +199,9 @@ def _repairs(standing: Standing) -> Iterator[Step]:
 
 def _upgrade_again(standing: Standing, label: str) -> Action | None:
     task = standing.task
-    if task is not None and standing.phase is Phase.STOPPED:
+    if standing.cluster.kept is not None:  # a rule refuses it
+        return None
+    if task is not None and standing.phase is Phase.STOPPED and task.kind is not TaskKind.REJECTING:
         return check_upgrade(standing.cluster, label, standing.reference or task.image_id)
     return None if standing.newer is None else check_upgrade(standing.cluster, label, standing.newer.reference)
 

@@ -9,13 +9,17 @@ from datetime import timedelta
 
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import StepRow, StepStatus, SubStep, Task, TaskKind, Wait, paused
+from shardlift.model.downtime import back_at, down_since, downtime_s, left_down
+from shardlift.model.task import NEW_IMAGE
 from shardlift.model.time_series import Served
 from shardlift.planning.estimates.bytes_moved import bytes_left, bytes_moved, bytes_per_s, evacuations
 from shardlift.planning.gates import GATES
 from shardlift.summary.data import Action, ActionKind, AuditRecord, Fact, State, Step, Summary
 from shardlift.summary.facts import must_act, releases, users, version
-from shardlift.summary.failure import around_cause, cause_of, log_of, whole_cause
+from shardlift.summary.failure import around_cause, cause_of, log_of, what_failed, whole_cause
+from shardlift.summary.kept_files import why_returned
 from shardlift.summary.of_cluster import check_upgrade
+from shardlift.summary.of_undone import undone_summary
 from shardlift.summary.pace import usual_s
 from shardlift.summary.phase import Absence, Phase, away_nodes
 from shardlift.summary.standing import Standing
@@ -46,15 +50,11 @@ _VERBS = {
     TaskKind.AZ_MIGRATION: "moves",
     TaskKind.REPLACING: "replaces",
     TaskKind.REBOOTING: "restarts",
-    TaskKind.ROLLING_BACK: "rolls back",
-    TaskKind.REJECTING: "takes back",
 }
 _RESULTS = {
     TaskKind.AZ_MIGRATION: "has moved {}",
     TaskKind.REPLACING: "has replaced {}",
     TaskKind.REBOOTING: "has restarted {}",
-    TaskKind.ROLLING_BACK: "has rolled back {}",
-    TaskKind.REJECTING: "has taken back {}",
 }
 _HOSTS_MAX = 3
 _COMMAND = re.compile(r"`([^`]+)`")
@@ -63,15 +63,27 @@ _COMMAND = re.compile(r"`([^`]+)`")
 def task_summary(standing: Standing, records: Sequence[AuditRecord], *, may_act: bool) -> Summary:
     """Return the summary of the task. `records`: what people have done to it, the newest first."""
     assert standing.task is not None, "the caller has looked"
-    return _SUMMARIES[standing.phase](_Teller(standing, standing.task, records, may_act))
+    teller = _Teller(standing, standing.task, records, may_act)
+    return _SUMMARIES[standing.phase](teller) if standing.undone_by is None else teller.undone()
 
 
 def ends_in_s(standing: Standing) -> float | None:
     """Return the seconds until the end, if it comes without a person and without luck."""
     known = standing.phase in {Phase.RUNS, Phase.WINDOW} and standing.trouble is None and standing.eta is not None
     task = standing.task
-    asks = task is not None and (task.policy.by_hand or (task.policy.canary and not task.approved))
+    asks = task is not None and (
+        task.policy.by_hand or task.plan.downtime or (task.policy.canary and not task.approved)
+    )
     return standing.eta.left_s if known and standing.eta is not None and not asks else None
+
+
+def back_soon(standing: Standing) -> str:
+    """Return `, and should be back in about 2 minutes`. Empty if the plan does not say it, or it takes longer."""
+    task = standing.task
+    if task is None or task.plan.downtime_s is None or task.policy.by_hand or standing.phase is not Phase.RUNS:
+        return ""
+    left_s = task.plan.downtime_s - (standing.now - (down_since(task) or standing.now)).total_seconds()
+    return text(", and should be back in {}", about(left_s)) if left_s > 0 else ""
 
 
 def result_of(standing: Standing) -> str:
@@ -80,6 +92,10 @@ def result_of(standing: Standing) -> str:
     assert task is not None, "the caller has looked"
     new = "the new release" if target is None else release(target.engine, target.version)
     upgraded = f"{'went to' if standing.superseded else 'runs'} {new}"
+    if task.kind is TaskKind.REJECTING:
+        return f"has returned the canary {task.total[0]} to {new}"
+    if task.kind is TaskKind.ROLLING_BACK:
+        return f"returned to {new}" if standing.superseded else f"runs {new} again"
     zones = sorted({node.to_zone for node in task.plan.nodes if node.to_zone})
     where = f" to {'zone' if len(zones) == 1 else 'the zones'} {', '.join(zones)}" if zones else ""
     return _RESULTS.get(task.kind, upgraded).format(count(len(task.total), "node")) + where
@@ -89,6 +105,10 @@ def at_work(standing: Standing) -> str:
     """Return `upgrades node 2 of 3`."""
     assert standing.task is not None, "the caller has looked"
     total = len(standing.task.total)
+    if standing.task.kind is TaskKind.REJECTING:
+        return f"returns the canary {standing.task.total[0]} to its old version"
+    if standing.task.plan.downtime:
+        return f"{'ends' if back_at(standing.task) else 'gets ready for'} its {NOUNS[standing.task.kind]}"
     return f"{_VERBS[standing.task.kind]} node {min(len(standing.done) + 1, total)} of {total}"
 
 
@@ -178,6 +198,8 @@ class _Teller:
 
     def runs(self) -> Summary:
         standing = self.standing
+        if self.task.plan.downtime:
+            return self._runs_together()
         said = text("{} {}", self._name, at_work(standing))
         if (left_s := ends_in_s(standing)) is not None:
             end = when(standing.now + timedelta(seconds=left_s), standing.now)
@@ -186,7 +208,21 @@ class _Teller:
             said = text("{}. Its data alone needs {} more", said, about(moving_s))
         asks = self.task.policy.canary and not self.task.approved
         why = "But soon: the canary will wait for approval" if asks else ""
-        return self._summary(said, self._now(), self._progress(), self._action(ActionKind.PAUSE), why=why)
+        pause = () if self.task.kind is TaskKind.REJECTING else (self._action(ActionKind.PAUSE),)
+        return self._summary(said, self._now(), self._progress(), *pause, why=why)
+
+    def _runs_together(self) -> Summary:
+        """Nobody can pause it, because no node comes after this batch."""
+        standing, task = self.standing, self.task
+        said = text("{} {}", self._name, at_work(standing))
+        if standing.in_downtime:
+            to = f" to {self._target}" if task.kind in NEW_IMAGE else ""
+            said = text("{} is down as planned for its {}{}{}", self._name, self._noun, to, back_soon(standing))
+        expected = "" if task.plan.downtime_s is None else text("{} expected", span(task.plan.downtime_s))
+        since, took_s = down_since(task), downtime_s(task)
+        so_far = "Not yet" if since is None else text("Since {}", when(since, standing.now))
+        third = Fact("Downtime", so_far if took_s is None else span(took_s), expected)
+        return self._summary(said, joined((why_returned(standing) if task.plan.automatic else "", self._now())), third)
 
     def _moving_s(self) -> float | None:
         speed, left = bytes_per_s(self.task, self.standing.now), bytes_left(self.task)
@@ -195,7 +231,9 @@ class _Teller:
     def _now(self) -> str:
         rows = [row for row in self.task.steps if row.status is StepStatus.RUNNING]
         if not rows:
-            return "Shardlift prepares the next node."
+            return (
+                "Shardlift prepares the next step." if self.task.plan.downtime else "Shardlift prepares the next node."
+            )
         row = rows[0]
         waits = text(" It waits for {}.", message(row.waits.reason)) if row.waits is not None else ""
         if row.work_done:
@@ -204,7 +242,7 @@ class _Teller:
         if left:
             so_far = part_of(moved, moved + left)
             return text("Now {} gives its data to the others: {}. It still answers.", named(row.node), so_far)
-        does = doing(row, self._target if self.task.kind is TaskKind.UPGRADING else "")
+        does = doing(row, self._target if self.task.kind in NEW_IMAGE else "")
         more = f", as {count(len(rows) - 1, 'other node does', 'other nodes do')}" if len(rows) > 1 else ""
         return text("Now {} {}{}.{}", named(row.node), does, more, waits)
 
@@ -363,12 +401,15 @@ class _Teller:
             said = text("{}: the {} has failed. {}", self._name, self._noun, message(cut(self.task.fail_message or "")))
             return self._summary(said, "", third, retry, act="Yes")
         one, cause, log = named(row.node), cause_of(row), log_of(row)
-        what = "does not start" if row.order == SubStep.NODE_START else f"has failed at its {row.name.lower()}"
-        said = text("{}: {} {}. {}", self._name, one, what, message(sentence(cause).removesuffix(".")))
+        said = text("{}: {} {}. {}", self._name, one, what_failed(row), message(sentence(cause).removesuffix(".")))
         runs = next((node.version for node in standing.seen.nodes if node.name == row.node), None)
         state = (
             text("{} is down.", one) if row.node in standing.down else text("{} runs {}.", one, runs) if runs else ""
         )
+        if left_down(self.task) and standing.seen.since is not None:
+            state = text(
+                "{} has been down since {}.", self._name, when(down_since(self.task) or standing.now, standing.now)
+            )
         detail = text("The {} has stopped. {}", self._noun, state)
         summary = self._summary(said, detail, third, act="Yes", why="It does not go on by itself")
         todo = (*self._remedies(row), Step("Then let Shardlift try again", actions=(retry,)))
@@ -406,6 +447,10 @@ class _Teller:
 
     # it has ended
 
+    def undone(self) -> Summary:
+        row = self.standing.failure
+        return undone_summary(self.standing, self._target, self._by("reject"), self._remedies(row) if row else ())
+
     def stopped(self) -> Summary:
         standing, task, by = self.standing, self.task, self._by("abort")
         done = f"{len(standing.done)} of {count(len(task.total), 'node')}"
@@ -416,7 +461,9 @@ class _Teller:
         now = "" if standing.superseded or standing.seen.health is None else f"Now {releases(standing)}."
         label = "Upgrade the others" if standing.done else "Plan it again"
         rest = check_upgrade(standing.cluster, label, standing.reference or task.image_id)
-        actions = (rest,) if task.kind is TaskKind.UPGRADING and not standing.superseded else ()
+        actions = (
+            (rest,) if task.kind is TaskKind.UPGRADING and not (standing.superseded or standing.cluster.kept) else ()
+        )
         detail = joined((ended, cause, now))
         summary = self._summary(said, detail, Fact("Nodes done", done), *actions)
         return replace(summary, state=State.UNKNOWN if standing.trouble is None else State.TROUBLE)
@@ -435,7 +482,9 @@ class _Teller:
         standing, task, series = self.standing, self.task, self.standing.series
         nodes, total = count(len(task.total), "node"), series.total
         result = result_of(standing)
-        refused = total.refused if total is not None and total != Served() else None
+        down_s = downtime_s(task)
+        refused = total.refused if total is not None and total != Served() and down_s is None else None
+        result += "" if down_s is None else f". It was down for {span(down_s)}"
         if refused is not None and (refused or series.is_whole):
             result += f". Nodes refused {count(refused, 'request')}" if refused else ". No request was refused"
         by, ended = next((one for one in reversed(self.records) if one.accepted), None), task.ended_at or standing.now
@@ -448,7 +497,7 @@ class _Teller:
             at_time(ended, standing.now),
         )
         took_s = (ended - (task.begun_at or task.created_at)).total_seconds()
-        facts = [Fact("Time", span(took_s), nodes), self._moved()]
+        facts = [Fact("Time", span(took_s), nodes), self._moved() if down_s is None else Fact("Downtime", span(down_s))]
         slowest = series.slowest.load.search_ms if series.slowest and series.slowest.load else None
         if slowest is not None:
             level = series.before.search_ms if series.before else None
@@ -456,6 +505,9 @@ class _Teller:
         if refused is not None:
             how = "as far as nodes count them" if series.is_whole else "in the time that Shardlift has seen"
             facts.append(Fact("Refused requests", f"{refused:,}", how))
+        if task.kind is TaskKind.ROLLING_BACK:
+            lost = why_returned(standing) if task.plan.automatic else "It has the data from before the upgrade."
+            detail = text("{} {}", lost, detail)
         if standing.trouble is not None:
             facts[2:] = (must_act(standing, may_act=self.may_act), users(standing))
         notes = message(f" Note: {task.fail_message}.") if task.fail_message else ""

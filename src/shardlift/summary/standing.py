@@ -17,11 +17,13 @@ from shardlift.model import (
     StepStatus,
     SubStep,
     Task,
+    TaskKind,
     TaskStatus,
     UpgradePath,
     UpgradePathStatus,
     WaitKind,
 )
+from shardlift.model.downtime import back_at, in_downtime
 from shardlift.model.policy import next_opening, open_at
 from shardlift.model.time_series import TimeSeries
 from shardlift.planning.estimates.eta import Eta, eta
@@ -59,7 +61,8 @@ class Standing:
 
     `path`: the upgrade path that runs, or that of the task. `newer`: the newest release that one upgrade leads to.
     `units`: the unit of each node, if Shardlift has found them on the hosts. `reference`: the short name of `target`,
-    if a command would find the same image by it; only for a task that was ended early.
+    if a command would find the same image by it; only for a task that was ended early. `undone_by`: the newest rollback
+    or rejection of the task. `undone`: the upgrade that the task undoes. Lists of clusters have neither.
     """
 
     cluster: Cluster
@@ -73,6 +76,8 @@ class Standing:
     superseded: bool = False
     units: Mapping[str, str] = field(default_factory=dict)
     reference: str = ""
+    undone_by: Task | None = None
+    undone: Task | None = None
 
     @cached_property
     def phase(self) -> Phase:
@@ -101,7 +106,7 @@ class Standing:
     @cached_property
     def trouble(self) -> Trouble | None:
         seen = self.seen
-        if self.phase is Phase.INCOMPLETE or (seen.health is None and seen.since is None):
+        if self.phase is Phase.INCOMPLETE or self._rolls_back or (seen.health is None and seen.since is None):
             return None
         if seen.health is None:
             return None if self.away and seen.since and self.now - seen.since < _ELECTION else Trouble.SILENT
@@ -120,7 +125,7 @@ class Standing:
             return _STATES[self.phase]
         if self.seen.health is None:
             return State.UNKNOWN
-        return State.OK if self.newer is None else State.UPGRADABLE
+        return State.OK if self.newer is None or self.cluster.kept is not None else State.UPGRADABLE
 
     @property
     def urgency(self) -> int:
@@ -130,6 +135,11 @@ class Standing:
     @property
     def is_idle(self) -> bool:
         return self.phase in {Phase.NONE, Phase.DONE, Phase.STOPPED}
+
+    @cached_property
+    def in_downtime(self) -> bool:
+        """Return whether its task has it down on purpose. Then nobody has asked it."""
+        return in_downtime(self.task)
 
     @property
     def is_mixed(self) -> bool:
@@ -142,7 +152,13 @@ class Standing:
         task = self.task
         if task is None or task.status is not TaskStatus.RUNNING:
             return frozenset()
-        return frozenset(away_nodes(task))
+        return frozenset(task.total if self._rolls_back and back_at(task) is None else away_nodes(task))
+
+    @property
+    def _rolls_back(self) -> bool:
+        """Return whether a rollback runs. It is the remedy for whatever the upgrade has left."""
+        task = self.task
+        return task is not None and task.kind is TaskKind.ROLLING_BACK and task.status is TaskStatus.RUNNING
 
     @cached_property
     def down(self) -> tuple[str, ...]:

@@ -15,8 +15,11 @@ from shardlift.model import (
     Image,
     Observation,
     Task,
+    TaskKind,
+    TaskStatus,
     UpgradePathStatus,
 )
+from shardlift.model.downtime import back_at, in_downtime
 from shardlift.model.requests import UpgradeRequest
 from shardlift.planning.paths.upgrade_path import find_upgrade_path
 from shardlift.planning.snapshots import LastSnapshots, last_snapshots
@@ -25,8 +28,10 @@ from shardlift.service.tasks.upgrade_types import targets
 from shardlift.store.time_series import series_of
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing, last_turn
-from shardlift.watching.monitor import FRESH_S, OLD_S
+from shardlift.watching.monitor import FRESH_S, OLD_S, Reading
 from shardlift.work.checking.earlier_tasks import usual_node_s
+
+_WAYS_BACK_MAX = 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +59,7 @@ async def of_clusters(service: Service, clusters: Sequence[Cluster], fresh_s: fl
     paths, releases = await service.upgrade_paths.running(), _Releases(service)
     await asyncio.gather(*(_ask(service, one, tasks.get(one.id), fresh_s) for one in clusters))
     # Only now: while the process is busy with many clusters, the answers of the first ones can be late.
-    found = [_standing(service, releases, one, tasks.get(one.id)) for one in clusters]
+    found = [_standing(service, releases, one, tasks.get(one.id), tasks.get(one.id)) for one in clusters]
     return [replace(one, path=paths[one.cluster.id]) if one.cluster.id in paths else one for one in found]
 
 
@@ -70,8 +75,9 @@ async def of_cluster(
     else:
         path = next((one for one in paths if one.number_of(task.id)), None)
     task = task if superseded else newest
-    await _ask(service, cluster, task, fresh_s)
-    found = replace(_standing(service, _Releases(service), cluster, task), path=path, superseded=superseded)
+    await _ask(service, cluster, newest, fresh_s)
+    found = replace(_standing(service, _Releases(service), cluster, newest, task), path=path, superseded=superseded)
+    found = await with_way_back(service, found)
     if found.phase is Phase.STOPPED and (target := found.target) is not None:
         same = image_of(service, cluster, target.reference) == target
         found = replace(found, reference=target.reference if same else "")
@@ -81,19 +87,45 @@ async def of_cluster(
     return found if task is None else replace(found, series=await series_of(service.store.database, task.id))
 
 
+async def with_way_back(service: Service, standing: Standing) -> Standing:
+    """Return it with the task that undoes its upgrade, or with the upgrade that its task undoes."""
+    task = standing.task
+    if task is None:
+        return standing
+    if task.plan.undoes is not None:
+        return replace(standing, undone=await service.task(task.plan.undoes))
+    if task.status is TaskStatus.RUNNING or not (task.plan.keeps or task.rejected):
+        return standing
+    kind = TaskKind.REJECTING if task.rejected else TaskKind.ROLLING_BACK
+    found = (await service.tasks(task.cluster_id, kind=kind, limit=_WAYS_BACK_MAX)).items
+    return replace(standing, undone_by=next((one for one in found if one.plan.undoes == task.id), None))
+
+
 async def _ask(service: Service, cluster: Cluster, task: Task | None, fresh_s: float) -> None:
     """Read the cluster, unless a reading is younger than `fresh_s` and than the task's last stop or start of a node."""
-    if cluster.status is ClusterStatus.AVAILABLE:
+    if cluster.status is ClusterStatus.AVAILABLE and not in_downtime(task):
         if task is not None:
             fresh_s = min(fresh_s, (service.clock.now() - last_turn(task)).total_seconds())
         await service.monitor.read(cluster, fresh_s=fresh_s)
 
 
-def _standing(service: Service, releases: _Releases, cluster: Cluster, task: Task | None) -> Standing:
+def _standing(
+    service: Service, releases: _Releases, cluster: Cluster, newest: Task | None, task: Task | None
+) -> Standing:
     seen = service.monitor.latest(cluster.id)
+    if newest is not None and _is_past(seen, newest):
+        seen = Reading(service.clock.now())
     cluster = service.adoption.as_it_runs(cluster, seen.nodes) if seen.nodes else cluster
     target = None if task is None else releases.named(cluster, task.image_id)
     return Standing(cluster, seen, service.clock.now(), task, target, newer=releases.newer(cluster))
+
+
+def _is_past(seen: Reading, task: Task) -> bool:
+    """Return whether a downtime has made the reading worthless: it is from before its end."""
+    if in_downtime(task):
+        return True
+    ended = task.ended_at if task.plan.downtime and task.status is TaskStatus.SUCCESS else None  # also without rows
+    return (back := back_at(task) or ended) is not None and seen.at < back
 
 
 class _Releases:

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from shardlift.model import Health, NodeSeen, StepStatus, Task, TaskKind, TaskStatus
+from shardlift.model import Health, NodeSeen, StepStatus, Task, TaskStatus
+from shardlift.model.task import NEW_IMAGE
 from shardlift.planning.estimates.bytes_moved import evacuations
 from shardlift.summary.data import AuditRecord, Fact, State
 from shardlift.summary.facts import users, version
+from shardlift.summary.kept_files import kept_fact
 from shardlift.summary.of_task import doing
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
@@ -53,21 +55,23 @@ def facts(standing: Standing, records: Sequence[AuditRecord], *, of_task: bool) 
         calm = health.status is Health.GREEN and not seen.flooded and standing.is_idle
         if not calm or (seen.load is not None and (seen.load.searches or seen.load.refused)):
             yield Fact("clients", f"{clients.why[:1].lower()}{clients.why[1:]}")
+    elif standing.in_downtime:
+        yield from (Fact("health", "down as planned"), Fact("clients", "get no answer until the downtime ends"))
     if task is not None and (of_task or not standing.is_idle) and standing.phase not in _NO_TASK:
         first = next((one for one in reversed(records) if one.accepted), None)
         by = f" by {first.who}" if first is not None and first.begins else ""
-        what = f"upgrade from {version(standing).answer}" if _upgrades(standing) else NOUNS[task.kind]
+        changes = task.kind in NEW_IMAGE and standing.target is not None
+        what = f"{NOUNS[task.kind]} from {version(standing).answer}" if changes else NOUNS[task.kind]
         yield Fact("task", what, text("started {}{}", at_time(task.created_at, standing.now), by))
     if (path := standing.path) is not None and len(path.hops) > 1:
         step = (path.number_of(task.id) if task else None) or path.begun
         yield Fact("path", f"step {step} of {len(path.hops)}" if step else count(len(path.hops), "step"))
+    told = standing.is_idle and standing.trouble is None and not of_task  # by the summary
+    if not told and (kept := kept_fact(standing)) is not None:
+        yield kept
 
 
 _NO_TASK = frozenset({Phase.INCOMPLETE, Phase.PATH_WAITS, Phase.PATH_BLOCKED})
-
-
-def _upgrades(standing: Standing) -> bool:
-    return standing.task is not None and standing.task.kind is TaskKind.UPGRADING and standing.target is not None
 
 
 def node_lines(standing: Standing, elected: str | None) -> list[NodeLine]:
@@ -124,7 +128,7 @@ def _work(standing: Standing, task: Task) -> dict[str, tuple[State | None, str]]
         else:
             found[name] = State.RUNNING, text("evacuates, {}", part_of(gone, gone + left)) if left else doing(row)
     following = next((name for name in task.total if name not in found), None)
-    if following and task.status is TaskStatus.RUNNING:
+    if following and task.status is TaskStatus.RUNNING and not task.plan.downtime:
         found[following] = None, "goes next"
     return found
 

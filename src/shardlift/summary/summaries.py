@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from shardlift.access.audit import ACCEPTED
 from shardlift.model import Cluster, ReindexPlan, StepStatus, Task
@@ -12,12 +13,13 @@ from shardlift.store.audit import AuditRow
 from shardlift.summary.costs import costs
 from shardlift.summary.data import AuditRecord, Fact, Summary
 from shardlift.summary.failure import cause_of
+from shardlift.summary.kept_files import ways
 from shardlift.summary.of_check import move_verdict, upgrade_verdict
 from shardlift.summary.of_cluster import idle_summary, path_summary, too_old, trouble_summary
 from shardlift.summary.of_task import task_summary
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
-from shardlift.summary.standings import image_of, usual_restart_s
+from shardlift.summary.standings import image_of, usual_restart_s, with_way_back
 from shardlift.watching.monitor import OLD_S, Reading
 from shardlift.work.checking.reports import CheckReport
 
@@ -28,7 +30,8 @@ async def of_cluster(service: Service, standing: Standing, *more: Fact, may_act:
     """Return the summary of the work on a cluster, or else of the cluster. `more`: facts for one that is well."""
     if not standing.is_idle:
         return await of_work(service, standing, may_act=may_act, may_rebuild=may_rebuild)
-    return idle_summary(standing, *more) if standing.trouble is None else trouble_summary(standing, may_act=may_act)
+    summary = idle_summary(standing, *more) if standing.trouble is None else trouble_summary(standing, may_act=may_act)
+    return replace(summary, way_back=ways(standing))
 
 
 async def of_work(
@@ -40,6 +43,13 @@ async def of_work(
     records: Sequence[AuditRecord] | None = None,
 ) -> Summary:
     """Return the summary of a task or a path. The cluster's trouble comes first, unless the task explains it."""
+    summary = await _of_work(service, standing, records, may_act=may_act, may_rebuild=may_rebuild)
+    return replace(summary, way_back=ways(standing))
+
+
+async def _of_work(
+    service: Service, standing: Standing, records: Sequence[AuditRecord] | None, *, may_act: bool, may_rebuild: bool
+) -> Summary:
     phase, task, path = standing.phase, standing.task, standing.path
     if phase is Phase.INCOMPLETE:
         return idle_summary(standing)
@@ -59,7 +69,7 @@ async def of_task_alone(service: Service, cluster: Cluster, task: Task) -> Summa
     """Return the summary of a task without asking its cluster."""
     now = service.clock.now()
     standing = Standing(cluster, Reading(now), now, task, image_of(service, cluster, task.image_id))
-    return await of_work(service, standing, may_act=True)
+    return await of_work(service, await with_way_back(service, standing), may_act=True)
 
 
 async def of_upgrade_check(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -159,9 +160,9 @@ def about(seconds: float) -> Text:
     return text("less than a minute") if seconds < _MINUTE_S else text("about {}", roughly(seconds))
 
 
-def when(at: datetime, now: datetime) -> Text:
-    """Return `02:08`, `Saturday at 01:00` or `12 Nov 2026 01:00`, each with ` UTC`."""
-    away_s, utc = abs((at - now).total_seconds()), at.astimezone(UTC)
+def when(at: datetime, now: datetime, *, dated: bool = False) -> Text:
+    """Return `02:08`, `Saturday at 01:00` or `12 Nov 2026 01:00`, each with ` UTC`. `dated`: always the last form."""
+    away_s, utc = math.inf if dated else abs((at - now).total_seconds()), at.astimezone(UTC)
     form, words = "date", f"{utc.day} {utc:%b %Y %H:%M}"
     if away_s < _DAY_S / 2:
         form, words = "clock", f"{utc:%H:%M}"

@@ -13,6 +13,7 @@ from shardlift.execution.backend import Backend
 from shardlift.hosts.at_once import on_each
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, ClusterStatus, Node, NodeSeen, SubStep, Task
+from shardlift.model.downtime import in_downtime
 from shardlift.system.cache import Cache
 from shardlift.system.clock import Clock
 
@@ -26,7 +27,7 @@ _TURNS = (SubStep.NODE_SHUTDOWN, SubStep.CLUSTER_REJOIN)
 
 @dataclass(frozen=True, slots=True)
 class Presence:
-    """A cluster at one moment. `there`: the nodes that work; None if this process cannot look.
+    """A cluster at one moment. `there`: the nodes that work; None if nobody has looked.
 
     `problem`: why the cluster does not answer. Then `there` has the nodes that answer by themselves, and `members` is
     empty. `disk_bytes`: by node, also for one that has left since this process saw it.
@@ -59,7 +60,7 @@ class Presences:
 
     async def of(self, cluster: Cluster, task: Task | None) -> Presence:
         """Return a look that is a moment old, and never older than the last stop or return in `task`, its newest."""
-        if cluster.status is not ClusterStatus.AVAILABLE:
+        if cluster.status is not ClusterStatus.AVAILABLE or in_downtime(task):
             return Presence()
         known = self._known.get(cluster.id)
         if known is None:

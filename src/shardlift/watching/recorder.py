@@ -6,6 +6,7 @@ The level before a task must be known when it begins. So a server also reads idl
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from datetime import timedelta
 
 import structlog
@@ -13,6 +14,7 @@ import structlog
 from shardlift.errors import NotFoundError, ShardliftError
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, ClusterStatus, Task
+from shardlift.model.downtime import in_downtime
 from shardlift.model.time_series import STEP_S, Point, Served, TimeSeries
 from shardlift.planning.estimates.bytes_moved import bytes_moved
 from shardlift.store.store import Store
@@ -51,20 +53,20 @@ class Recorder:
 
     async def record(self) -> None:
         """Add a point to each task that runs, or has ended since the last look."""
-        if self._clock.elapsed_s() >= self._watched_s + OLD_S - STEP_S / 2:
-            await self._watch()
         since, self._since = self._since, self._clock.now()
         begun = [task for task in await self._store.recent_tasks(since) if task.begun_at is not None]
+        if self._clock.elapsed_s() >= self._watched_s + OLD_S - STEP_S / 2:
+            await self._watch(down={task.cluster_id for task in begun if in_downtime(task)})
         found = await asyncio.gather(*map(self._with_point, begun))
         self._known = {task.id: one for task, one in zip(begun, found, strict=True) if one is not None}
         if self._known:
             await write_series(self._store.database, {name: series for name, (series, _) in self._known.items()})
 
-    async def _watch(self) -> None:
+    async def _watch(self, down: Collection[str]) -> None:
         self._watched_s = self._clock.elapsed_s()
         _, clusters = await self._store.clusters(None)
         self._clusters = {one.id: one for one in clusters}
-        for one in clusters:
+        for one in (one for one in clusters if one.id not in down):
             if self._is_mine(one) and one.status is ClusterStatus.AVAILABLE and kind_of(one.driver).real:
                 await self._monitor.read(one, fresh_s=OLD_S / 2, patience_s=0)
 
@@ -79,7 +81,8 @@ class Recorder:
         if not self._is_mine(cluster):
             return None
         now = self._clock.now()
-        seen = await self._monitor.read(cluster, fresh_s=STEP_S / 3) if kind_of(cluster.driver).real else Reading(now)
+        asks = kind_of(cluster.driver).real and not in_downtime(task)
+        seen = await self._monitor.read(cluster, fresh_s=STEP_S / 3) if asks else Reading(now)
         series, last = self._known.get(task.id) or (await series_of(self._store.database, task.id), Reading(now))
         load = None if last.health is None or seen.health is None else Served.between(last.nodes, seen.nodes, last.at)
         if not series.points:

@@ -59,7 +59,11 @@ _ROUTES = {
         POST /clusters/{name}/upgrade; GET /clusters/{name}/upgrade/commands; POST /clusters/{name}/path/{action}
         POST /clusters/{name}/nodes/{kind}; POST /clusters/{name}/nodes/{kind}/checks
         POST /groups/checks; POST /groups/{operation_id}; POST /jobs/{operation_id}/abort
-        POST /tasks/{task_id}/do/{action}; POST /tasks/{task_id}/rules""",
+        POST /tasks/{task_id}/do/{action}; POST /tasks/{task_id}/rules
+        POST A/tasks/{task_id}/finalize; GET /tasks/{task_id}/finalize; POST /tasks/{task_id}/finalize""",
+    "roll an upgrade back": """
+        POST A/tasks/{task_id}/rollback; POST A/tasks/{task_id}/rollback/checks
+        GET /tasks/{task_id}/rollback; POST /tasks/{task_id}/rollback""",
     "repair clusters": "POST /clusters/{name}/start; POST /clusters/{name}/allocation",
     "take and delete snapshots": """
         POST C/index_snapshot; DELETE C/index_snapshot/{snapshot_id}; POST C/index_snapshot/policy

@@ -245,7 +245,7 @@ def _show(client: Client, cluster: Document, *, as_json: bool) -> None:
 
 def _task_of(client: Client, cluster: Document) -> Document:
     """Return how commands name the task that the summary is about. Empty if there is none."""
-    if _now(cluster).get("phase", "none") not in {"none", "done"}:
+    if _now(cluster).get("phase", "none") not in {"none", "done"} or cluster.get("kept"):
         with suppress(ShardliftError):  # an older server does not say it
             return client.get("clusters", cluster["cluster_id"], "status")
     return {}

@@ -9,6 +9,7 @@ from typing import Annotated
 import typer
 
 from shardlift.cli.commands.reports import save_task_report
+from shardlift.cli.commands.way_back import begin_rollback, finalize_upgrade
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import Session, client_of, next_step, session_of
 from shardlift.cli.display.layout import Sheet
@@ -189,6 +190,27 @@ def abort(
             raise typer.Exit(INTERRUPTED)
     else:
         _answer(session, ending, as_json=as_json, first="Aborted." if ending["status"] != TaskStatus.RUNNING else "")
+
+
+@app.command("rollback")
+def rollback(
+    context: typer.Context,
+    task: TaskId,
+    *,
+    yes: Annotated[bool, typer.Option("--yes", help="Accept the loss without a question.")] = False,
+    watch: Watch = False,
+    _: Verbose = False,
+    as_json: AsJson = False,
+) -> None:
+    """Undo an upgrade with a downtime: all nodes return to their old version and data. Later writes are lost."""
+    begun = begin_rollback(session_of(context), task, yes=yes)
+    raise typer.Exit(begin_or_watch(session_of(context), begun, watch=watch, as_json=as_json))
+
+
+@app.command("finalize")
+def finalize(context: typer.Context, task: TaskId, as_json: AsJson = False) -> None:
+    """Free the files that an upgrade with a downtime has kept. After this, no rollback is possible."""
+    finalize_upgrade(session_of(context), task, as_json=as_json)
 
 
 def begin_or_watch(session: Session, task: Document, *, watch: bool, as_json: bool, first: str = "") -> int:

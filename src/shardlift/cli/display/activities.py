@@ -17,8 +17,8 @@ _LIVE_MAX = 10
 _QUIET_S = 1.0  # a quick answer needs no sign of work
 
 
-def post_watched(client: Client, cluster: str, *path: str, body: Mapping[str, object]) -> Document:
-    """Post to the cluster, and return the answer."""
+def post_watched(client: Client, cluster: str, *path: str, body: Mapping[str, object], task: str = "") -> Document:
+    """Post to the cluster, or to this task of it, and return the answer."""
     view = ActivityView(cluster, logs=not can_redraw())
     only_checks = path[-1] == "checks"
     if view.logs and not only_checks:
@@ -29,7 +29,8 @@ def post_watched(client: Client, cluster: str, *path: str, body: Mapping[str, ob
             view.show(client.get("clusters", cluster, "activities")["activities"])
 
     with nullcontext() if view.logs else Screen(view.draw):
-        answer = client.post_slow("clusters", cluster, *path, body=body, meanwhile=refresh)
+        whose = ("tasks", task) if task else ("clusters", cluster)
+        answer = client.post_slow(*whose, *path, body=body, meanwhile=refresh)
     view.end("checked" if only_checks else "prepared")
     return answer
 

@@ -51,9 +51,9 @@ def what_is_left(session: Session, cluster_id: str | None, command: str, end: st
 def _bring_back(session: Session, cluster_id: str) -> None:
     """Follow the task until its nodes are in the cluster again, or until that needs a person."""
     client = session.client()
-    for task in _newest(client, cluster_id):
-        names = _away(task)
-        if not names:
+    while tasks := _newest(client, cluster_id):  # after a failure, the rollback may follow by itself
+        task = tasks[0]
+        if not (names := _away(task)):
             return
         say(f"Shardlift first brings {some(names)} back into the cluster. Press Ctrl-C again to stop at once")
         # No summary and no rest: the work goes on meanwhile, and must not reach the next node.
@@ -75,8 +75,17 @@ def _away(task: Document) -> list[str]:
     """Return the nodes that the task has stopped, and will bring back without a person."""
     if task["status"] != TaskStatus.RUNNING or (task["waits"] and task["waits"]["kind"] in FOR_PEOPLE):
         return []
+    if task.get("automatic"):
+        return _of_failed_upgrade(task)
     return [name for name, why in task["away_nodes"].items() if why in {Absence.STOPPED, Absence.JOINING}]
 
 
+def _of_failed_upgrade(back: Document) -> list[str]:
+    """Its nodes are down before the rollback has touched them."""
+    return [name for batch in back["batches"] for name in batch] if back["status"] != TaskStatus.SUCCESS else []
+
+
 def _may_be_down(task: Document) -> list[str]:
+    if task.get("automatic"):
+        return _of_failed_upgrade(task)
     return [name for name, why in task["away_nodes"].items() if why != Absence.JOINING]

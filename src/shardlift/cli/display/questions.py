@@ -22,11 +22,15 @@ def confirm_name(name: str, consequence: str, command: str) -> None:
     """
     if not at_terminal():
         raise UsageError(f"nobody confirmed that {consequence}", remedy=f"run `{command}`")
-    question = f"{printable(consequence)}. Type {printable(name)} to delete it"
-    typed = typer.prompt(question, default="", show_default=False, err=True)
+    require_name(name, f"{consequence}. Type {name} to delete it", "nothing was deleted")
+
+
+def require_name(name: str, question: str, otherwise: str) -> None:
+    """Ask the person at the terminal. Raise UsageError unless they type the name. `otherwise`: what is true then."""
+    typed = typer.prompt(printable(question), default="", show_default=False, err=True)
     if typed.strip() != name:
         raise UsageError(
-            "the name does not match, so nothing was deleted",
+            f"the name does not match, so {otherwise}",
             field="name",
             value=typed,
             remedy=f"run the command again, and type {name}",

@@ -36,6 +36,15 @@ def add_next_steps(sheet: Sheet, summary: Document | None, task: Document, *, bu
     for action in summary["actions"]:
         if action["main"] and action["command"]:
             sheet.text(f"{action['label']}:").command(by_name(action["command"], task))
+    return add_way_back(sheet, summary, task)
+
+
+def add_way_back(sheet: Sheet, summary: Document, task: Document) -> Sheet:
+    """Add the rollback and `finalize`, while the hosts keep files."""
+    for step in summary.get("way_back", ()):
+        sheet.blank().text(f"{step['title']}. {step['text']}")
+        for action in step["actions"]:
+            sheet.command(by_name(action["command"], task))
     return sheet
 
 

@@ -14,6 +14,7 @@ from shardlift.cli.display.output import print_table, stdout
 from shardlift.cli.display.status import NODES_MAX
 from shardlift.cli.display.summary import add_next_steps, add_summary, fields_of
 from shardlift.model import StepStatus, TaskKind, TaskStatus, WaitKind
+from shardlift.model.task import NEW_IMAGE
 from shardlift.summary.phase import PHASE_WORDS
 from shardlift.summary.wording import NOUNS
 from shardlift.text.printed import printable
@@ -28,11 +29,13 @@ _MARKS = {StepStatus.SUCCESS: "ok", StepStatus.RUNNING: "running", StepStatus.FA
 def print_tasks(tasks: Sequence[Document], versions: Mapping[str, str]) -> None:
     """Print one line for each task. `versions`: by the id of an image. A pipe gets whole ids."""
     shown = _ID_SHOWN if stdout().is_terminal else None
+    undone = {task.get("undoes"): _undone(task) for task in reversed(tasks)}
     rows = [
         (task["task_id"][:shown], _title(task, versions),
          f"{datetime.fromisoformat(task['created_at']):%Y-%m-%d %H:%M}",
          f"{task['nodes_completed']}/{task['nodes_total']}",
-         f"{task['route']['hop']}/{task['route']['hops_total']}" if task["route"] else "", _state(task))
+         f"{task['route']['hop']}/{task['route']['hops_total']}" if task["route"] else "",
+         undone.get(task["task_id"]) or _state(task))
         for task in tasks
     ]  # fmt: skip
     columns = ["ID", "TASK", "STARTED (UTC)", "NODES", "STEP", "STATE"]
@@ -41,8 +44,16 @@ def print_tasks(tasks: Sequence[Document], versions: Mapping[str, str]) -> None:
 
 def _title(task: Document, versions: Mapping[str, str]) -> str:
     noun = next((words for kind, words in NOUNS.items() if kind == task["kind"]), "task")
-    to = versions.get(task["image_id"]) if task["kind"] == TaskKind.UPGRADING else None
+    to = versions.get(task["image_id"]) if task["kind"] in NEW_IMAGE else None
     return f"{noun} to {to}" if to else noun
+
+
+def _undone(back: Document) -> str:
+    """Return the state of the upgrade that this task undoes. Empty while it is not undone."""
+    if back["kind"] == TaskKind.REJECTING:
+        return "canary rejected"
+    words = "failed, rolled back" if back.get("automatic") else "rolled back"
+    return words if back["status"] == TaskStatus.SUCCESS else "failed" if back.get("automatic") else ""
 
 
 def _state(task: Document) -> str:
@@ -73,10 +84,11 @@ def print_task(task: Document, status: Document, *, verbose: bool) -> None:
 
 
 def policy_words(policy: Document) -> str:
-    """Return canary, gates and maintenance windows. Empty if the task has none."""
+    """Return canary, downtime, gates and maintenance windows. Empty if the task has none."""
     gates = [f"{name}={limit:g}" for name, limit in (policy["gates"] or {}).items() if name not in _REACTIONS]
     parts = (
         "canary" if policy["canary"] else "",
+        "all nodes stop together" if policy.get("downtime") else "",
         f"gates {', '.join(gates)}, on_breach={policy['gates']['on_breach']}" if gates else "",
         f"maintenance window {' or '.join(policy['windows'])}" if policy["windows"] else "",
     )

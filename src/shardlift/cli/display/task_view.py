@@ -130,7 +130,9 @@ def verdict(followed: Followed) -> tuple[str, str]:
     if succeeded and followed.live.get("result"):
         return "ok", f"{followed.live['result']}."
     if summary:
-        return summary["state"] if succeeded or not task["aborting"] else "warn", f"{summary['sentence']}."
+        asked = not succeeded and task["aborting"] and not followed.told.get("undone_by")
+        state = "warn" if asked or (not succeeded and summary["state"] == "unknown") else summary["state"]
+        return state, f"{summary['sentence']}."
     done = f"{task['nodes_completed']} of {counted(task['nodes_total'], 'node')}"
     return "ok" if succeeded else "trouble", f"The task has ended as {task['status']}, after {done}."
 
@@ -153,4 +155,4 @@ def after_verdict(sheet: Sheet, followed: Followed, retry: str, abort: str) -> N
         sheet.blank().text("Then try again:" if steps else "Remove the cause, then try again:").command(retry)
         sheet.text("Or end the task:").command(abort)
     elif summary.get("state") == "trouble":
-        add_next_steps(sheet.blank(), summary, {})
+        add_next_steps(sheet.blank(), summary | {"way_back": ()}, {})

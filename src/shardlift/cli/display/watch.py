@@ -18,7 +18,7 @@ from shardlift.cli.display.naming import by_name
 from shardlift.cli.display.output import print_json, say, stderr, stdout
 from shardlift.cli.display.questions import at_terminal
 from shardlift.cli.display.screen import Screen, bar, can_redraw, log
-from shardlift.cli.display.summary import add_next_steps
+from shardlift.cli.display.summary import add_next_steps, add_way_back
 from shardlift.cli.display.task_log import TaskLog
 from shardlift.cli.display.task_view import QUESTION, TaskView, after_verdict, of_cluster, verdict
 from shardlift.cli.display.upgrade_path import print_upgrade_path
@@ -44,18 +44,33 @@ def watch_task(session: Session, task_id: str, *, as_json: bool, since: int | No
         if followed.runs and not session.served():
             say(HERE)
         with working(session, followed.task["cluster_id"]):
-            _Watcher(session, followed, since, may_ask=not as_json).follow()
+            last = _follow(session, followed, since, may_ask=not as_json)
     except KeyboardInterrupt:
         again, end = command("shardlift task watch {}", task_id), command("shardlift task abort {} --watch", task_id)
         say(_named(what_is_left(session, cluster_id, again, end), followed))
         return INTERRUPTED
-    _print_end(followed)
+    _print_end(last)
     if followed.task["status"] == TaskStatus.SUCCESS and followed.summary.get("state") in {"waiting", "needs_operator"}:
         follow_path = command("shardlift route watch {}", followed.told.get("cluster_name") or cluster_id)
         say(f"its upgrade path has further steps; {next_step(session, follow_path)}")
     if as_json:
         print_json(followed.whole())
     return 0 if followed.task["status"] == TaskStatus.SUCCESS else 1
+
+
+def _follow(session: Session, followed: Followed, since: int | None, *, may_ask: bool, hop: str = "") -> Followed:
+    """Follow the task, and then the one that turns it round. Return the task whose end a person must read."""
+    client, is_news = session.client(), followed.runs or since is not None
+    _Watcher(session, followed, since, may_ask=may_ask, hop=hop).follow()
+    if followed.task["status"] == TaskStatus.SUCCESS or not (back_id := followed.told.get("undone_by")):
+        return followed
+    back = Followed(client.get("tasks", back_id, summary=True))
+    if back.runs and can_redraw():
+        Sheet(stderr()).headline(*verdict(followed)).print()
+    if back.runs or is_news:
+        _Watcher(session, back, 0 if is_news else None, may_ask=False).follow()
+        followed.ask_summary(client)
+    return followed if back.task["status"] == TaskStatus.SUCCESS else back
 
 
 class _Watcher:
@@ -128,6 +143,7 @@ def _print_end(followed: Followed, hop: str = "") -> None:
     _headline(sheet, state, f"{hop}: {sentence}" if hop else sentence)
     retry, abort = command("shardlift task retry {} --watch", name), command("shardlift task abort {}", name)
     after_verdict(sheet, followed, _named(retry, followed), _named(abort, followed))
+    add_way_back(sheet, followed.summary, followed.told if stderr().is_terminal else {})
     sheet.print()
 
 
@@ -180,8 +196,7 @@ def _follow_hops(session: Session, path: Document, *, may_ask: bool, is_new: boo
         shown += 1
         followed = Followed(client.get("tasks", path["hops"][shown - 1]["task_id"], summary=True))
         hop = f"step {shown} of {path['hops_total']}" if path["hops_total"] > 1 else ""
-        _Watcher(session, followed, 0 if shown > known else None, may_ask=may_ask, hop=hop).follow()
-        _print_end(followed, hop)
+        _print_end(_follow(session, followed, 0 if shown > known else None, may_ask=may_ask, hop=hop), hop)
         path = client.get("clusters", path["cluster_id"], "route")
 
 

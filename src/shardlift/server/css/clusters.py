@@ -15,6 +15,7 @@ from shardlift.access.rights import Right, serves
 from shardlift.hosts.at_once import on_each
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, ClusterStatus, Image, Node, StepStatus, SubStep, Task, TaskKind, TaskStatus
+from shardlift.model.task import NEW_IMAGE
 from shardlift.server.auth.callers import Caller, CssCluster, css_caller
 from shardlift.server.css.documents import CssDocument, css_time
 from shardlift.server.css.pages import image_of
@@ -136,6 +137,7 @@ def cluster_detail(
 ) -> ClusterDetail:
     """Return the cluster. `task` is its newest one."""
     busy, subversion = cluster.busy_with, image.display_name if image else ""
+    busy = TaskKind.UPGRADING if busy in NEW_IMAGE else busy  # CSS has no word for undoing one
     urls = [node.url for node in cluster.nodes]
     return ClusterDetail(
         id=cluster.id,

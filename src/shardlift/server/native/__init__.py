@@ -5,6 +5,6 @@ PARTS = tuple(
     f"{__name__}.{name}"
     for name in (
         "tasks", "status", "images", "clusters", "operations", "upgrade_paths", "existing", "moves", "reindexing",
-        "snapshots", "projects", "keys", "page_links", "nodes", "events", "groups", "reports",
+        "snapshots", "projects", "keys", "page_links", "nodes", "events", "groups", "reports", "way_back",
     )
 )  # fmt: skip

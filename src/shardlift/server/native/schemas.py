@@ -23,6 +23,7 @@ from shardlift.model import (
     StepStatus,
     Strategy,
     Task,
+    TaskKind,
     UpgradePath,
     UpgradePathStatus,
     WaitAction,
@@ -324,6 +325,9 @@ class SummaryDocument(Document):
     commands: list[Text] = Field(description="What an operator must run on a host now")
     steps: list[NextStepDocument] = Field(description="What an operator must do, in order")
     actions: list[OfferDocument] = Field(description="What an operator can request besides")
+    way_back: list[NextStepDocument] = Field(
+        default=[], description="While the hosts keep files for a rollback: the ways to end that"
+    )
 
 
 class LiveDocument(Document):
@@ -349,6 +353,16 @@ class NowDocument(Document):
     down_nodes: list[str] = Field(description="Nodes that the cluster misses, although no task has them in work")
 
 
+class KeptDocument(Document):
+    """What the hosts keep after an upgrade with a downtime, until a rollback or `finalize`."""
+
+    task_id: str = Field(description="That upgrade")
+    image_id: str = Field(description="Image that a rollback returns to")
+    release: str = Field(description="The same as engine:version")
+    since: Moment = Field(description="ISO 8601, UTC; a rollback loses all writes after this")
+    size_bytes: int = Field(description="Kept data of all nodes; it needs space only as the engine merges its segments")
+
+
 class ClusterDocument(Document):
     """A cluster."""
 
@@ -363,6 +377,7 @@ class ClusterDocument(Document):
     strategy: str = Field(description="The strategy for requests without one")
     busy_with: str | None = Field(description="Kind of the running task; null when idle")
     failed_reason: str | None = Field(description="Why it is not available")
+    kept: KeptDocument | None = Field(default=None, description="Files for a rollback; null if none is possible")
     traffic_hook: TrafficHookDocument | None = Field(
         description="How clients are led away from a node; null for not at all"
     )
@@ -637,7 +652,17 @@ class TaskHead(Document):
 
     task_id: str = Field(validation_alias="id", description="Task id")
     cluster_id: str = Field(description="Cluster that it acts on")
-    kind: str = Field(description="UPGRADING or AZ_MIGRATION")
+    kind: str = Field(description=f"One of {', '.join(TaskKind)}")
+    undoes: str | None = Field(
+        default=None,
+        validation_alias=AliasPath("plan", "undoes"),
+        description="The upgrade that this rollback or rejection undoes; null for other kinds",
+    )
+    automatic: bool = Field(
+        default=False,
+        validation_alias=AliasPath("plan", "automatic"),
+        description="Whether Shardlift has begun this rollback by itself, because it loses no write",
+    )
     status: Literal["RUNNING", "SUCCESS", "FAILED", "PARTIAL_FAILED"] = Field(description="Task status")
     aborting: bool = Field(description="Whether an operator has aborted it")
     image_id: str = Field(description="Image to go to")
@@ -697,6 +722,9 @@ class TaskDocument(TaskHead):
     summary: SummaryDocument | None = Field(default=None, description="How it stands; null unless the call asks for it")
     live: LiveDocument | None = Field(default=None, description="What `--watch` adds; null without `summary`")
     cluster_name: str | None = Field(default=None, description="Name of its cluster; null without `summary`")
+    undone_by: str | None = Field(
+        default=None, description="The rollback or rejection of this upgrade; null for none, and without `summary`"
+    )
     ref: str | None = Field(
         default=None,
         description="What names it in a command now: its cluster's name if that means this task, else its id; "

@@ -96,7 +96,8 @@ async def show_cluster(
 
 async def _with_states(service: Service, cluster: Cluster) -> ClusterDocument:
     spares = await service.store.spares(cluster.id)
-    if cluster.status is ClusterStatus.AVAILABLE:  # it answers meanwhile, so a silent cluster costs its time only once
+    if cluster.status is ClusterStatus.AVAILABLE and cluster.busy_with is None:
+        # It answers meanwhile, so a silent cluster costs its time only once. A task may have it down on purpose.
         await service.monitor.read(cluster, fresh_s=0, patience_s=0)
     made = ClusterDocument.of(cluster, await service.node_states(cluster, spares), spares)
     standing = await standings.of_cluster(service, cluster)
@@ -208,6 +209,7 @@ async def show_task(
         standing = await standings.of_cluster(caller.service, await caller.service.cluster(task.cluster_id), task)
         made.cluster_name, made.live = standing.cluster.name, live_of(standing)
         made.summary = await summary_of_task(caller.service, standing)
+        made.undone_by = None if standing.undone_by is None else standing.undone_by.id
         made.ref = await ref_of(caller, task, made.cluster_name)
     return made
 

@@ -21,12 +21,13 @@ from shardlift.server.web.routes import (
     sharing,
     tasks,
     upgrades,
+    way_back,
 )
 from shardlift.server.web.visitors import ForbiddenError
 
 PARTS = tuple(
     one.router
-    for one in (entry, sharing, overview, adding, groups, clusters, upgrades, node_work, tasks, jobs, records)
+    for one in (entry, sharing, overview, adding, groups, clusters, upgrades, node_work, tasks, way_back, jobs, records)
 )
 
 

@@ -95,7 +95,11 @@ async def _next_links(visit: Visitor, standing: Standing) -> list[Button]:
     assert task is not None, "it has ended"
     buttons = [Button("Download the report", f"/tasks/{task.id}/report")]
     hop = path.number_of(task.id) if path is not None else None
-    if path is not None and hop is not None and hop < path.begun:
+    if (other := standing.undone_by or standing.undone) is not None:
+        buttons.append(
+            Button(f"Open the {NOUNS[other.kind]}", f"/tasks/{other.id}", main=other.plan.undoes is not None)
+        )
+    elif path is not None and hop is not None and hop < path.begun:
         buttons.append(
             Button(f"Open step {hop + 1} of {len(path.hops)}", f"/tasks/{path.hops[hop].task_id}", main=True)
         )

@@ -14,6 +14,8 @@ _PLACES: Mapping[ActionKind, tuple[str, bool]] = {
     ActionKind.RESUME: ("/tasks/{task}/do/resume", True),
     ActionKind.APPROVE: ("/tasks/{task}/do/approve", True),
     ActionKind.RETRY: ("/tasks/{task}/do/retry", True),
+    ActionKind.ROLLBACK: ("/tasks/{task}/rollback", False),
+    ActionKind.FINALIZE: ("/tasks/{task}/finalize", False),
     ActionKind.CHECK_UPGRADE: ("/clusters/{cluster}/upgrade", False),
     ActionKind.RESUME_PATH: ("/clusters/{cluster}/path/resume", True),
     ActionKind.REBUILD_FOR_PATH: ("/clusters/{cluster}/path/rebuild", True),

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Task, TaskKind, TaskStatus
+from shardlift.model.downtime import down_since
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
 from shardlift.summary.wording import NOUNS, count, joined, some, text
@@ -46,6 +47,8 @@ def choices(standing: Standing) -> tuple[Choice, ...]:
         )
     if standing.task is None or standing.is_idle or standing.phase in {Phase.ENDS, Phase.INCOMPLETE}:
         return ()
+    if standing.in_downtime and standing.phase is Phase.RUNS and not standing.task.policy.operated:
+        return ()  # no node comes later, and an abort would finish it first
     return tuple(_of_task(standing, standing.task))
 
 
@@ -73,14 +76,9 @@ def _of_task(standing: Standing, task: Task) -> Iterator[Choice]:
     )
     if hidden and task.status is TaskStatus.RUNNING and not task.paused:  # otherwise the main card has this button
         yield Choice("pause", "Pause", "No node begins until someone resumes it.", "Pause", f"{url}/do/pause")
-    yield Choice(
-        "rules",
-        "Change maintenance window and gates",
-        "They hold from the next node on.",
-        "Change",
-        f"{url}/rules",
-        post=False,
-    )
+    if task.plan.undoes is None:
+        then = "They hold before the downtime begins." if task.plan.downtime else "They hold from the next node on."
+        yield Choice("rules", "Change maintenance window and gates", then, "Change", f"{url}/rules", post=False)
     if not kind_of(standing.cluster.driver).real and next_node(task) is not None:
         then = "This cluster is simulated. Its next node does not start, once."
         yield Choice("fail", "Let a node fail", then, "Let the next node fail", f"{url}/do/fail")
@@ -101,6 +99,9 @@ def next_node(task: Task) -> str | None:
 
 
 def _after_abort(standing: Standing, task: Task) -> str:
+    if task.plan.downtime and down_since(task) is not None:
+        stays = "The rollback stays possible." if standing.cluster.kept is not None else ""
+        return joined(("The nodes stay as they are, and nobody can retry this task.", stays))
     done = len(standing.done)
     away = [name for name in task.current if name in standing.away and name not in standing.done]
     down = [name for name in task.current if name in standing.down]

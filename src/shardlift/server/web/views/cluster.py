@@ -44,9 +44,10 @@ class NodeRow:
 def node_rows(standing: Standing, survey: Survey | None, elected: str | None = None) -> list[NodeRow]:
     """Return the nodes, those that are down first."""
     members, rows = {one.name: one for one in standing.seen.nodes}, []
+    unknown = standing.seen.health is None and not standing.in_downtime
     for node in standing.cluster.nodes:
         member = members.get(node.name)
-        absent = "down" if node.name in standing.down else "unknown" if standing.seen.health is None else "away"
+        absent = "down" if node.name in standing.down else "unknown" if unknown else "away"
         total = member.disk_total_bytes if member is not None else None
         marks = tuple(_marks(survey.settings, total)) if survey is not None and total else ()
         copies = survey.copies.get(node.name, 0) if survey is not None and member is not None else None

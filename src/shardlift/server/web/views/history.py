@@ -6,8 +6,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from shardlift.model import Plan, Policy, Strategy, SubStep, Task, TaskKind, TaskStatus
+from shardlift.model import Plan, Policy, Strategy, SubStep, Task, TaskStatus
 from shardlift.model.interruption import FAILURE, Interruption
+from shardlift.model.task import NEW_IMAGE
 from shardlift.store.journal import SettingChange
 from shardlift.summary.activity import request_of
 from shardlift.summary.data import AuditRecord, State
@@ -22,6 +23,7 @@ _ACTIONS = {
     "retry": "let Shardlift try again",
     "abort": "asked to end it",
     "policy": "changed maintenance windows or gates",
+    "finalize": "freed the kept files",
     "fault.add": "let the next node fail",
 }
 STRATEGIES = {
@@ -66,7 +68,7 @@ def moments(
         )
     if not any(one.at == task.created_at for one in found):
         found.append(Moment(task.created_at, State.RUNNING, f"The {noun} began"))
-    new = f"runs {standing.target.version}" if standing.target and task.kind is TaskKind.UPGRADING else "is done"
+    new = f"runs {standing.target.version}" if standing.target and task.kind in NEW_IMAGE else "is done"
     for row in (row for row in task.steps if row.begin is not None):
         begin = task.steps_of(row.node)[0].begin if row.order == SubStep.TASK_STATUS_UPDATE else None
         if row.order == SubStep.DATA_MIGRATION and row.begin is not None:

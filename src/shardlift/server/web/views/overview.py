@@ -141,7 +141,7 @@ def row(one: Standing, *, may_act: bool) -> Row:
         and one.phase not in {Phase.PATH_WAITS, Phase.PATH_BLOCKED, Phase.INCOMPLETE}
     ):
         url = f"/tasks/{task.id}"
-        if task.kind is TaskKind.UPGRADING and target is not None:
+        if task.kind in {TaskKind.UPGRADING, TaskKind.ROLLING_BACK} and target is not None:
             same = target.engine is cluster.engine
             version += f" to {target.version if same else release(target.engine, target.version)}"
     return Row(one, url, *brief(one, may_act=may_act), version, _link(one) if may_act else "")

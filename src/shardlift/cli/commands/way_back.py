@@ -1,0 +1,57 @@
+"""What `shardlift task rollback` and `shardlift task finalize` ask and answer."""
+
+from __future__ import annotations
+
+from shardlift.cli.connection.client import Document
+from shardlift.cli.connection.session import Session
+from shardlift.cli.display.activities import post_watched
+from shardlift.cli.display.layout import Sheet
+from shardlift.cli.display.output import print_json, say, stderr, stdout
+from shardlift.cli.display.questions import at_terminal, require_name
+from shardlift.errors import UsageError
+from shardlift.text.printed import command
+from shardlift.text.readable import moment, release_name, size
+
+
+def begin_rollback(session: Session, ref: str, *, yes: bool) -> Document:
+    """Say what the rollback loses, have it confirmed, and return its task."""
+    client = session.client()
+    found = client.post("tasks", ref, "rollback", "checks")
+    name, kept = found["cluster_name"], found["kept"]
+    if not yes and not at_terminal():
+        raise UsageError(
+            f"nobody confirmed the rollback of {name}, which loses all that was written since {moment(kept['since'])},"
+            " also changed users and passwords",
+            remedy=f"run `{command('shardlift task rollback {} --yes', ref)}`",
+        )
+    sheet = Sheet(stderr()).headline(
+        "warn", f"All nodes of {name} stop, and return to {release_name(kept['release'])}."
+    )
+    for line in found["losses"]:
+        sheet.text(line, indent=2)
+    sheet.print()
+    if not yes:
+        require_name(name, f"Type {name} to roll it back", "nothing was changed")
+    # By the id of the upgrade: while the person has thought about it, `ref` may have come to mean another one.
+    return post_watched(client, name, "rollback", body={"confirm": name}, task=kept["task_id"])
+
+
+def finalize_upgrade(session: Session, ref: str, *, as_json: bool) -> None:
+    """Free the kept files, and say so."""
+    done = session.client().post("tasks", ref, "finalize")
+    if as_json:
+        print_json(done)
+        return
+    name, kept, left = done["cluster_name"], done["kept"], done["left"]
+    said = f"The upgrade of {name} is final: no rollback to {release_name(kept['release'])} is possible any more."
+    sheet = Sheet(stdout()).headline("warn" if left else "ok", said)
+    if left:
+        sheet.text("These hosts have not freed the kept files yet:", indent=2)
+    else:
+        data = f", with {size(kept['size_bytes'])} of data" if kept["size_bytes"] else ""
+        sheet.text(f"Its hosts have freed the kept files{data}.", indent=2)
+    for line in left:
+        sheet.text(line, indent=4)
+    sheet.print()
+    if left:
+        say("the server tries again" if session.served() else "`shardlift serve` tries again, once it runs")

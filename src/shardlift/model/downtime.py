@@ -1,0 +1,47 @@
+"""When a task keeps all nodes of its cluster away. The task alone says that."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from shardlift.model.sub_step import STOPPING, SubStep
+from shardlift.model.task import StepRow, StepStatus, Task, TaskStatus
+
+
+def down_since(task: Task) -> datetime | None:
+    """Return when a task with a downtime began to stop its nodes. None before that, and for all other tasks."""
+    rows = task.steps if task.plan.downtime else ()
+    return min((row.begin for row in rows if row.begin is not None and _stops(task, row)), default=None)
+
+
+def back_at(task: Task) -> datetime | None:
+    """Return when the cluster served its clients again after the downtime. None until then."""
+    rows = (row for row in task.steps if row.order == SubStep.CLUSTER_REJOIN) if task.plan.downtime else ()
+    return min((row.end for row in rows if row.status is StepStatus.SUCCESS and row.end is not None), default=None)
+
+
+def downtime_s(task: Task) -> float | None:
+    """Return for how long the cluster was down. None until it is back."""
+    since, back = down_since(task), back_at(task)
+    return None if since is None or back is None else (back - since).total_seconds()
+
+
+def in_downtime(task: Task | None) -> bool:
+    """Return whether a running task has the cluster down on purpose. Asking it would only cost time.
+
+    An automatic rollback counts from its beginning, because the failed upgrade has stopped all nodes.
+    """
+    if task is None or task.status is not TaskStatus.RUNNING or not task.plan.downtime:
+        return False
+    return (task.plan.automatic or down_since(task) is not None) and back_at(task) is None
+
+
+def left_down(task: Task) -> bool:
+    """Return whether the task has ended in the middle of its downtime."""
+    return task.status is not TaskStatus.RUNNING and down_since(task) is not None and back_at(task) is None
+
+
+def _stops(task: Task, row: StepRow) -> bool:
+    if row.order != SubStep.NODE_SHUTDOWN or row.status is StepStatus.WAITING:
+        return False
+    return row.status is StepStatus.SUCCESS or STOPPING in row.progress or not task.policy.by_hand

@@ -1,0 +1,85 @@
+"""The way back after an upgrade with a downtime, in the native API: the rollback, and its end."""
+
+from __future__ import annotations
+
+from fastapi import APIRouter
+from pydantic import BaseModel, ConfigDict, Field
+
+from shardlift.access.rights import serves
+from shardlift.errors import UsageError
+from shardlift.server.bodies import native_parsed
+from shardlift.server.docs import body_of
+from shardlift.server.native.access import OfTask, SignedIn
+from shardlift.server.native.schemas import Document, KeptDocument, TaskDocument, Text
+from shardlift.service.tasks.way_back import WayBack
+from shardlift.summary.kept_files import losses
+
+router = APIRouter(prefix="/api/v1/tasks/{task_id}", tags=["native"])
+
+
+class RollbackBody(BaseModel):
+    """The confirmation of a rollback."""
+
+    model_config = ConfigDict(extra="forbid")
+    confirm: str = Field(default="", max_length=128, description="Name of the cluster; without it, nothing happens")
+
+
+class KeptAnswer(Document):
+    cluster_id: str = Field(description="Cluster id")
+    cluster_name: str = Field(description="Cluster name")
+    kept: KeptDocument = Field(description="The files for a rollback")
+
+
+class RollbackCheck(KeptAnswer):
+    """What a rollback would do."""
+
+    losses: list[Text] = Field(description="What it loses, in sentences for people")
+
+
+class FinalizeAnswer(KeptAnswer):
+    """The files that the hosts have kept until now."""
+
+    left: list[str] = Field(description="A line for each host that has not freed them yet; Shardlift tries again")
+
+
+@router.post("/rollback/checks", summary="What a rollback would lose")
+@serves(WayBack.rollback)
+async def check_rollback(caller: SignedIn, task: OfTask) -> RollbackCheck:
+    """Changes nothing, and asks neither the cluster nor its hosts. If no rollback is possible, the error says why."""
+    kept, cluster = await caller.service.way_back.kept_of(task), await caller.service.cluster(task.cluster_id)
+    return RollbackCheck(
+        cluster_id=cluster.id,
+        cluster_name=cluster.name,
+        kept=KeptDocument.model_validate(kept),
+        losses=list(losses(kept, caller.clock.now())),
+    )
+
+
+@router.post(
+    "/rollback",
+    summary="Returns all nodes to their old version and data",
+    status_code=202,
+    openapi_extra=body_of(RollbackBody),
+)
+@serves(WayBack.rollback)
+async def rollback(caller: SignedIn, task: OfTask) -> TaskDocument:
+    """All that was written since the upgrade stopped the nodes is lost. Answers with a new task."""
+    typed, cluster = native_parsed(RollbackBody, caller.body).confirm, await caller.service.cluster(task.cluster_id)
+    if typed != cluster.name:
+        lost = losses(await caller.service.way_back.kept_of(task), caller.clock.now())[0]
+        raise UsageError(
+            f"the request does not confirm the rollback with the name of the cluster. {lost}",
+            field="confirm",
+            value=typed or None,
+            remedy=f'send {{"confirm": "{cluster.name}"}}',
+        )
+    return TaskDocument.of(await caller.service.way_back.rollback(task), caller.clock.now())
+
+
+@router.post("/finalize", summary="Frees the files that a rollback needs")
+@serves(WayBack.finalize)
+async def finalize(caller: SignedIn, task: OfTask) -> FinalizeAnswer:
+    """After this, no rollback is possible, and the cluster can be upgraded again."""
+    done, cluster = await caller.service.way_back.finalize(task), await caller.service.cluster(task.cluster_id)
+    kept = KeptDocument.model_validate(done.kept)
+    return FinalizeAnswer(cluster_id=cluster.id, cluster_name=cluster.name, kept=kept, left=list(done.left))

@@ -1,0 +1,84 @@
+"""The kept files in words: the reminder, what a rollback loses, and why one has begun by itself."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from shardlift.model import Kept, StepStatus, TaskKind, TaskStatus
+from shardlift.summary.data import Action, ActionKind, Fact, Step
+from shardlift.summary.failure import cause_of
+from shardlift.summary.phase import Phase
+from shardlift.summary.standing import Standing
+from shardlift.summary.wording import joined, message, named, sentence, size, text, when
+from shardlift.text.printed import command
+from shardlift.text.readable import release_name
+
+NOTHING_LOST = "The new release had accepted no write, so the return loses nothing."
+_OWN = frozenset({TaskKind.UPGRADING, TaskKind.ROLLING_BACK})
+
+
+def losses(kept: Kept, now: datetime) -> tuple[str, ...]:
+    """Return what a person must know before they confirm a rollback."""
+    return (
+        text(
+            "All that was written since {} will be lost: documents, indices and settings.",
+            when(kept.since, now, dated=True),
+        ),
+        "Users and passwords return to that time too, and so perhaps Shardlift's own login.",
+    )
+
+
+def kept_size(kept: Kept) -> str:
+    return size(kept.size_bytes) if kept.size_bytes else "files"
+
+
+def kept_words(kept: Kept, now: datetime) -> str:
+    """Return `1.2 GiB for a rollback to OpenSearch 2.19.4, since 02:08`."""
+    old = release_name(kept.release)
+    return text("{} for a rollback to {}, since {}", kept_size(kept), old, when(kept.since, now))
+
+
+def kept_fact(standing: Standing) -> Fact | None:
+    """Return the reminder for a list of facts. While the upgrade or its rollback runs, nobody needs it."""
+    kept, task = standing.cluster.kept, standing.task
+    if kept is None or (standing.cluster.busy_with is not None and task is not None and task.kind in _OWN):
+        return None
+    return Fact("kept", kept_words(kept, standing.now))
+
+
+def why_returned(standing: Standing) -> str:
+    """Return why Shardlift has begun a rollback by itself."""
+    rows = () if standing.undone is None else standing.undone.steps
+    row = next((one for one in rows if one.status is StepStatus.FAILED), None)
+    where = text(" at {}: {}", named(row.node), message(sentence(cause_of(row)))) if row else "."
+    return text("Its upgrade has failed{} {}", where, NOTHING_LOST)
+
+
+def ways(standing: Standing) -> tuple[Step, ...]:
+    """Return the ways to end the time with kept files, as far as Shardlift would accept them now."""
+    cluster, task, kept = standing.cluster, standing.task, standing.cluster.kept
+    if kept is None or task is None or cluster.busy_with is not None:
+        return ()
+    if standing.superseded and (task.id != kept.task_id or standing.undone_by is not None):
+        return ()
+    if task.kind is TaskKind.ROLLING_BACK and standing.phase is Phase.FAILED and not task.plan.automatic:
+        return ()  # its retry is the way
+
+    def action(kind: ActionKind, label: str) -> tuple[Action, ...]:
+        how = command("shardlift task {} {}", kind, task.id)
+        return (Action(kind, label, how, cluster_id=cluster.id, task_id=task.id),)
+
+    well = standing.trouble is None and not standing.is_mixed and standing.phase is not Phase.FAILED
+    well = well and (task.status is TaskStatus.SUCCESS or standing.seen.health is not None)
+    free = Step(
+        "If you trust the new release, free the kept files",
+        "Until then, Shardlift does not upgrade, move or replace a node.",
+        actions=action(ActionKind.FINALIZE, "Finalize"),
+    )
+    back = Step(
+        joined(("Or return" if well or standing.phase is Phase.FAILED else "You can return",
+                text("all nodes to {}", release_name(kept.release)))),
+        text("This loses all writes since {}, and needs an administrator.", when(kept.since, standing.now)),
+        actions=action(ActionKind.ROLLBACK, "Roll back"),
+    )  # fmt: skip
+    return (free, back) if well else (back,)
