@@ -7,6 +7,7 @@ from typing import Any, Protocol, Self
 
 from shardlift.model import (
     ClusterSettings,
+    EngineKind,
     Explanation,
     Health,
     HealthSeen,
@@ -24,6 +25,7 @@ from shardlift.model import (
     VotingSeen,
 )
 from shardlift.model.backups import Mount
+from shardlift.model.restore import Contents, NameKind, RestoreOrder, RestoresSeen
 
 
 class Indices(Protocol):
@@ -84,6 +86,32 @@ class Indices(Protocol):
         """Put the new index into the data stream and take the old one out, in one step. Deletes nothing."""
 
 
+class Restores(Protocol):
+    """How one cluster restores snapshots. Each method raises EngineError as those of `Engine`."""
+
+    async def holders(self, snapshot: str, uuid: str = "") -> Mapping[str, str]:
+        """Return the readable repositories with a snapshot of this name, each with its id. `uuid`: only with this."""
+
+    async def contents(self, repository: str, snapshot: str) -> Contents:
+        """Return what a finished snapshot has."""
+
+    async def names(self) -> Mapping[str, NameKind]:
+        """Return the names of all indices, aliases and data streams."""
+
+    async def begin(self, order: RestoreOrder) -> None:
+        """Start a restore without the global state, and return while it runs. A refusal has the status 400.
+
+        The caller makes sure that the new names are free: the engine would overwrite a closed index. If the engine gets
+        the call twice, it refuses the second one.
+        """
+
+    async def seen(self) -> RestoresSeen:
+        """Return the indices that come from snapshots, whoever has restored them."""
+
+    async def lacking(self, engine: EngineKind, repository: str) -> Mapping[str, str]:
+        """Return a privilege that the login lacks, for RESTORE and for ROLLBACK. `repository`: any of the cluster."""
+
+
 class Engine(Protocol):
     """One cluster. Any of its nodes can answer.
 
@@ -92,6 +120,7 @@ class Engine(Protocol):
     """
 
     indices: Indices
+    restores: Restores
 
     async def observe(self, *, readiness: bool = False, backups: bool = False) -> Observation:
         """Read everything that the rules need. This takes about ten calls, so do not poll it.
@@ -205,6 +234,21 @@ class Engine(Protocol):
         """Register a snapshot repository of type `fs`, or change its settings.
 
         Raises EngineError if a node cannot write to its `location`.
+        """
+
+    async def repository_definitions(self) -> Mapping[str, Mapping[str, object]]:
+        """Return type and settings of each repository by its name, as JSON for `register_again`.
+
+        The engines hide secret settings in every answer. So `access_key` and `secret_key` are missing if an S3
+        repository has them in its own settings, which is deprecated, instead of the keystore.
+        """
+
+    async def register_again(self, name: str, definition: Mapping[str, object]) -> None:
+        """Let the engine forget the repository and register it anew, so that it reads its present contents.
+
+        Store the definition first, because a crash can leave the repository unregistered. One that the engine does not
+        let go, because indices use it or it is the default one, stays as it is. Raises EngineError if a node cannot use
+        the repository, as without hidden settings; it is registered all the same.
         """
 
     async def repositories(self) -> tuple[RepositorySeen, ...]:

@@ -55,6 +55,23 @@ _ELASTICSEARCH_UPGRADE: _Role = {
     ],
 }
 
+# A rollback registers the repositories again. For a restore, the security plugin demands the right to write documents.
+_OPENSEARCH_WAY_BACK: _Role = {
+    "cluster_permissions": [
+        "cluster:admin/repository/put",
+        "cluster:admin/repository/delete",
+        "cluster:admin/snapshot/restore",
+    ],
+    "index_permissions": [
+        {"index_patterns": ["*"], "allowed_actions": ["indices:admin/create", "indices:data/write/index"]}
+    ],
+}
+
+
+def way_back_role(engine: EngineKind) -> dict[str, object] | None:
+    """Return what restores and rollbacks need beside the role for upgrades. None: that role allows both."""
+    return dict(_OPENSEARCH_WAY_BACK) if engine is EngineKind.OPENSEARCH else None
+
 
 def role_of(engine: EngineKind, *, upgrades: bool = False) -> dict[str, object]:
     """Return the role as the engine's security API expects it. `upgrades`: it may also upgrade the cluster."""

@@ -32,6 +32,7 @@ T = TypeVar("T")
 _PATIENCE_S = 30.0
 _STATE_PATIENCE_S = 50.0  # a master builds the mappings of all indices, though the filter drops them
 _FAILED = frozenset({500})
+_REFUSALS = frozenset({400, 404, 409, 500})
 _PAGE, _PAGE_LENGTH, _PAGES_AT_ONCE = 20, 3000, 4  # a request's first line may have 4096 characters
 _FINISHED = {SnapshotState.SUCCESS, SnapshotState.PARTIAL}
 _MARK = "shardlift_cluster_uuid"
@@ -42,6 +43,7 @@ _DETAILS = (
 _KNOWN: Cache[tuple[str, str], SnapshotSeen] = Cache(50_000)
 
 REPOSITORIES = Call("GET", "/_snapshot/_all", {"filter_path": "*.type,*.settings.readonly"}, master=True)
+DEFINITIONS = Call("GET", "/_snapshot/_all", master=True)
 MOUNTS = Call(
     "GET",
     "/_cluster/state/metadata",
@@ -114,6 +116,18 @@ class RestSnapshots(ABC):
             raise EngineError(
                 f"{request('PUT /_snapshot/{}', name)}: {error_reason(answer, '')}", status=answer.get("status")
             )
+
+    async def repository_definitions(self) -> Mapping[str, Mapping[str, object]]:
+        return await self._ask(DEFINITIONS, definitions)
+
+    async def register_again(self, name: str, definition: Mapping[str, object]) -> None:
+        """The first request changes nothing. It fails if the login could remove the repository, but not register it."""
+        await self._transport.ask(register_call(name, definition, verify=False))
+        stays = "error" in await self._transport.ask(unregister_call(name))
+        answer = await self._transport.ask(register_call(name, definition, verify=True))
+        reason = error_reason(answer, "")
+        if "error" in answer and not (stays and ("currently used" in reason or "system repository" in reason)):
+            raise EngineError(f"{request('PUT /_snapshot/{}', name)}: {reason}", status=answer.get("status"))
 
     async def repositories(self) -> tuple[RepositorySeen, ...]:
         return await self._ask(REPOSITORIES, repositories)
@@ -284,6 +298,17 @@ def add_repository_call(name: str, settings: Mapping[str, str]) -> Call:
     return Call("PUT", _repository(name), body=body, answers=_FAILED, patience_s=_PATIENCE_S, master=True)
 
 
+def register_call(name: str, definition: Mapping[str, object], *, verify: bool) -> Call:
+    """`verify`: each node tries the repository. It stays registered if one fails."""
+    params = {"verify": str(verify).lower()}
+    return Call("PUT", _repository(name), params, definition, answers=_REFUSALS, patience_s=_PATIENCE_S, master=True)
+
+
+def unregister_call(name: str) -> Call:
+    """The engine forgets the repository, and leaves its files. It refuses that while something uses the repository."""
+    return Call("DELETE", _repository(name), answers=_REFUSALS, patience_s=_PATIENCE_S, master=True)
+
+
 def take_snapshot_call(repository: str, name: str, indices: str, cluster_uuid: str | None, *, closed: bool) -> Call:
     """Start a snapshot. The engine answers before it ends. `closed`: patterns also match closed indices.
 
@@ -331,6 +356,12 @@ def repositories(body: Json) -> tuple[RepositorySeen, ...]:
         )
         for name, one in sorted(body.items())
     )
+
+
+def definitions(body: Json) -> dict[str, dict[str, object]]:
+    """Return the body that registers each repository. OpenSearch reads its encryption under another name."""
+    keys = {"type": "type", "settings": "settings", "crypto_metadata": "crypto_settings"}
+    return {name: {keys[key]: one[key] for key in keys if key in one} for name, one in sorted(body.items())}
 
 
 def listed(body: Json) -> dict[str, SnapshotSeen]:

@@ -13,6 +13,7 @@ from shardlift.simulator.driver import SimDriver
 from shardlift.simulator.engine import SimEngine
 from shardlift.simulator.interceptors import NoInterceptor
 from shardlift.simulator.parts import again
+from shardlift.simulator.restore_calls import SimRestores
 from shardlift.simulator.world import World
 from shardlift.system.clock import Clock
 
@@ -28,7 +29,7 @@ class ClustersBackend(Backend):
         self._driver = ClustersDriver(clusters)
 
     def engine(self, cluster: Cluster) -> Engine:
-        return _Client(self.simulated.get(cluster.id))
+        return _Client(self.simulated.get(cluster.id), self.simulated)
 
     def driver(self, name: str) -> Provisioner:
         del name
@@ -48,10 +49,17 @@ class ClustersBackend(Backend):
 
 
 class _Client(SimEngine):
-    """While a client is open, Shardlift works on the cluster, and the cluster's time waits for that work."""
+    """While a client is open, Shardlift works on the cluster, and the cluster's time waits for that work.
 
-    def __init__(self, cluster: SimulatedCluster) -> None:
+    The cluster can read the repositories of its whole project.
+    """
+
+    def __init__(self, cluster: SimulatedCluster, clusters: SimulatedClusters) -> None:
         super().__init__(cluster.world)
+        self.restores = SimRestores(
+            self._call,
+            lambda: {one.cluster_id: one.world for one in clusters.loaded() if one.project_id == cluster.project_id},
+        )
         self._clock = cluster.clock
         self._clock.begin()
         self._open = True

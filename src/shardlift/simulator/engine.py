@@ -36,6 +36,7 @@ from shardlift.simulator.deciders import may_remain, verdicts
 from shardlift.simulator.indices import SimIndices
 from shardlift.simulator.interceptors import Interceptor, NoInterceptor
 from shardlift.simulator.parts import Copy, SimNode
+from shardlift.simulator.restore_calls import SimRestores
 from shardlift.simulator.settings import DEFAULT_RATE
 from shardlift.simulator.world import World
 
@@ -68,6 +69,7 @@ class SimEngine(Engine):
         self._interceptor = interceptor or NoInterceptor()
         self._call_s = call_s
         self.indices = SimIndices(self._call)
+        self.restores = SimRestores(self._call)
 
     async def observe(self, *, readiness: bool = False, backups: bool = False) -> Observation:
         del backups  # they cost nothing here
@@ -245,6 +247,15 @@ class SimEngine(Engine):
         del settings
         async with self._call("add_repository", name, effect=True):
             return
+
+    async def repository_definitions(self) -> Mapping[str, Mapping[str, object]]:
+        async with self._call("repository_definitions"):
+            return {snapshots.REPOSITORY.name: {"type": "fs", "settings": {"location": snapshots.REPOSITORY.name}}}
+
+    async def register_again(self, name: str, definition: Mapping[str, object]) -> None:
+        del definition
+        async with self._call("register_again", name, effect=True) as world:
+            world.repository_disabled = False
 
     async def repositories(self) -> tuple[RepositorySeen, ...]:
         async with self._call("repositories"):

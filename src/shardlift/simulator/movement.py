@@ -114,15 +114,21 @@ def _promote(cluster: ClusterState, lost: Copy) -> None:
         _cancel(cluster, move)
 
 
+def place_new_primary(cluster: ClusterState, copy: Copy) -> bool:
+    """Start the first copy of a shard. Return whether a node may take it."""
+    target = _best(cluster, copy)
+    if target is not None:
+        copy.aid = cluster.new_number()
+        cluster.routing.put(copy, CopyState.STARTED, target.name)
+        cluster.shards[copy.group].in_sync.add(copy.aid)
+        target.opens_copy()
+    return target is not None
+
+
 def _assign_primary(cluster: ClusterState, copy: Copy) -> None:
     shard = cluster.shards[copy.group]
     if copy.reason == "INDEX_CREATED":
-        target = _best(cluster, copy)
-        if target is not None:
-            copy.aid = cluster.new_number()
-            cluster.routing.put(copy, CopyState.STARTED, target.name)
-            shard.in_sync.add(copy.aid)
-            target.opens_copy()
+        place_new_primary(cluster, copy)
         return
     for node in cluster.nodes.values():
         data = node.disk.get(copy.group)

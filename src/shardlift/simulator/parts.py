@@ -267,6 +267,26 @@ class Metadata:
 
 
 @dataclass(slots=True)
+class SavedIndex:
+    """An index in a snapshot, with the documents of each shard. `complete`: no shard is missing."""
+
+    index: SimIndex
+    documents: list[int]
+    complete: bool = True
+
+
+@dataclass(slots=True)
+class Restoring:
+    """An index that comes from a snapshot. Its bytes are copied from `from_s` to `until_s`."""
+
+    snapshot: str
+    documents: list[int]
+    from_s: float
+    until_s: float
+    started_at_ms: int
+
+
+@dataclass(slots=True)
 class Reindex:
     """A `_reindex`. `copied` documents were in the new index at `since_s`. It ends when its node leaves the cluster.
 

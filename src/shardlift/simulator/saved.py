@@ -21,6 +21,8 @@ from shardlift.simulator.parts import (
     KeptFiles,
     Move,
     Reindex,
+    Restoring,
+    SavedIndex,
     Shard,
     SimIndex,
     SimNode,
@@ -57,6 +59,11 @@ def _hosts() -> TypeAdapter[dict[str, _Host]]:
     return TypeAdapter(dict[str, _Host])
 
 
+@cache
+def _saved_indices() -> TypeAdapter[dict[str, dict[str, SavedIndex]]]:
+    return TypeAdapter(dict[str, dict[str, SavedIndex]])
+
+
 def trim(world: World) -> None:
     """Remove old entries, so that a world stays small for years."""
     del world.effects[:-_EFFECTS_MAX]
@@ -84,6 +91,8 @@ def to_document(world: World) -> Document:
         "effects": world.effects,
         "snapshotting": sorted(world.snapshotting),
         "snapshots": _SNAPSHOTS.dump_python(tuple(world.snapshots.values()), mode="json"),
+        "saved_indices": _saved_indices().dump_python(world.saved_indices, mode="json", exclude_defaults=True),
+        "restores": {name: asdict(one) for name, one in world.restores.items()},
         "reindexing": {task: asdict(one) for task, one in world.reindexing.items()},
         "nodes": [_node(node) for node in world.nodes.values()],
         "hosts": _hosts().dump_python(hosts, mode="json", exclude_defaults=True),
@@ -127,6 +136,8 @@ def _restore(world: World, document: Mapping[str, Any]) -> None:
     world.snapshotting = frozenset((index, shard) for index, shard in document["snapshotting"])
     # Files of older versions have no snapshots, and no reindexing.
     world.snapshots = {one.name: one for one in _SNAPSHOTS.validate_python(document.get("snapshots", ()))}
+    world.saved_indices = _saved_indices().validate_python(document.get("saved_indices", {}))
+    world.restores = {name: Restoring(**one) for name, one in document.get("restores", {}).items()}
     world.reindexing = {task: Reindex(**one) for task, one in document.get("reindexing", {}).items()}
     world.nodes = {one["name"]: _restored_node(world.nodes.get(one["name"]), one) for one in document["nodes"]}
     for name, host in _hosts().validate_python(document.get("hosts", {})).items():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from copy import deepcopy
 from dataclasses import replace
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
@@ -11,7 +12,7 @@ from shardlift.errors import EngineError
 from shardlift.model import Observation, RepositorySeen, SnapshotSeen, SnapshotState
 from shardlift.model.backups import with_backups
 from shardlift.simulator import movement
-from shardlift.simulator.parts import MIB, SimIndex
+from shardlift.simulator.parts import MIB, SavedIndex, SimIndex
 from shardlift.simulator.state import ClusterState
 
 REPOSITORY = RepositorySeen("simulated")
@@ -35,7 +36,11 @@ def begin(cluster: ClusterState, name: str, indices: str) -> None:
     shards = sum(index.primaries for index in chosen)
     version = str(cluster.nodes[cluster.elected].version) if cluster.elected else ""
     begun = SnapshotSeen(name, SnapshotState.RUNNING, names, _time(begun_ms), None, shards, 0, version)
-    cluster.snapshots[name] = begun
+    cluster.snapshots[name] = replace(begun, uuid=f"{next(iter(cluster.nodes.values())).node_id}-{begun_ms}")
+    cluster.saved_indices[name] = {
+        one.name: SavedIndex(deepcopy(one), [cluster.shards[one.name, at].acknowledged for at in range(one.primaries)])
+        for one in chosen
+    }
     cluster.snapshotting = frozenset(group for group in cluster.shards if group[0] in names)
     data_nodes = sum(node.up and node.holds_data for node in cluster.nodes.values())
     seconds = max(seconds / max(data_nodes, 1), _LEAST_S)
@@ -46,6 +51,7 @@ def begin(cluster: ClusterState, name: str, indices: str) -> None:
 def delete(cluster: ClusterState, name: str) -> None:
     """Delete a snapshot, also while it runs. As in Elasticsearch, also if an index is mounted from it."""
     gone = cluster.snapshots.pop(name, None)
+    cluster.saved_indices.pop(name, None)
     if gone is not None and gone.state is SnapshotState.RUNNING:
         cluster.snapshotting = frozenset()
         movement.reroute(cluster)
@@ -88,7 +94,10 @@ def _ended(cluster: ClusterState, name: str, at_ms: int) -> str:
     running = cluster.snapshots.get(name)
     if running is None or running.state is not SnapshotState.RUNNING:
         return ""  # someone deleted it
-    failed = sum(cluster.primary(group) is None for group in cluster.snapshotting)
+    missing = [group[0] for group in cluster.snapshotting if cluster.primary(group) is None]
+    for index, saved in cluster.saved_indices.get(name, {}).items():
+        saved.complete = index not in missing
+    failed = len(missing)
     state = SnapshotState.PARTIAL if failed else SnapshotState.SUCCESS
     cluster.snapshots[name] = replace(running, state=state, ended_at=_time(at_ms), failed_shards=failed)
     cluster.snapshotting = frozenset()

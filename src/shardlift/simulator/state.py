@@ -9,7 +9,20 @@ import heapq
 from collections.abc import Callable, Collection
 
 from shardlift.model import OWN_ZONE_ATTRIBUTE, CopyState, SnapshotSeen
-from shardlift.simulator.parts import Copy, Data, Due, Flow, Group, Move, Reindex, Shard, SimIndex, SimNode
+from shardlift.simulator.parts import (
+    Copy,
+    Data,
+    Due,
+    Flow,
+    Group,
+    Move,
+    Reindex,
+    Restoring,
+    SavedIndex,
+    Shard,
+    SimIndex,
+    SimNode,
+)
 from shardlift.simulator.routing import Routing, Tally
 from shardlift.simulator.settings import InForce
 from shardlift.system.clock import Clock
@@ -51,6 +64,8 @@ class ClusterState:
         self.flow_number = 0
         self.snapshotting: frozenset[Group] = frozenset()
         self.snapshots: dict[str, SnapshotSeen] = {}
+        self.saved_indices: dict[str, dict[str, SavedIndex]] = {}  # by snapshot and name
+        self.restores: dict[str, Restoring] = {}
         self.reindexing: dict[str, Reindex] = {}
         self.failed_writes = 0
         self.undone_writes = 0

@@ -14,7 +14,7 @@ from typing import Protocol
 
 from shardlift.errors import EngineError
 from shardlift.model import CopyState
-from shardlift.simulator import membership, movement, reindexing, snapshots
+from shardlift.simulator import membership, movement, reindexing, restores, snapshots
 from shardlift.simulator.parts import Copy, Due, IndexSpec, Shard, SimIndex, SimNode
 from shardlift.simulator.state import ClusterState
 from shardlift.system.clock import Clock
@@ -28,6 +28,7 @@ _EVENTS: dict[str, Callable[..., str]] = {
     **movement.EVENTS,
     **snapshots.EVENTS,
     **reindexing.EVENTS,
+    **restores.EVENTS,
 }
 
 
@@ -180,6 +181,7 @@ class World(ClusterState):
     def delete_index(self, name: str) -> None:
         self.advance()
         del self.indices[name]
+        self.restores.pop(name, None)
         self.copies[:] = [copy for copy in self.copies if copy.index != name]
         self.shards = {group: shard for group, shard in self.shards.items() if group[0] != name}
         self.moves = [move for move in self.moves if move.copy.index != name]

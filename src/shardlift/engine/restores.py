@@ -1,0 +1,246 @@
+"""The calls of `engine.protocol.Restores` on a real cluster, and how to read their answers.
+
+The engine alone knows how a restore stands: the routing table has the primaries that still wait for a snapshot, and
+`_recovery` those that have begun.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from http import HTTPStatus
+from typing import Any, TypeVar
+from urllib.parse import quote
+
+from shardlift.engine import snapshots
+from shardlift.engine.calls import Call
+from shardlift.engine.transport import Json, error_reason, missing_privilege
+from shardlift.errors import EngineError
+from shardlift.model import EngineKind
+from shardlift.model.restore import (
+    RESTORE,
+    ROLLBACK,
+    Contents,
+    IndexRestore,
+    NameKind,
+    RestoreOrder,
+    RestoresSeen,
+)
+
+T = TypeVar("T")
+
+_PATIENCE_S = 30.0
+_STATE_PATIENCE_S = 50.0  # a master builds the mappings of all indices, though the filter drops them
+_REFUSALS = frozenset({400, 404, 409, 500})  # no other node would answer anything else
+_PROBLEM_MAX = 300
+_NOTHING = "#shardlift-asks-for-a-privilege"  # no repository, snapshot or index can have a name with #
+_NEEDED = {
+    "cluster:admin/snapshot/restore": RESTORE,
+    "cluster:admin/repository/delete": ROLLBACK,
+    "cluster:admin/repository/put": ROLLBACK,
+}
+_COPY_FIELDS = (
+    "primary", "recovery_source.type", "recovery_source.snapshot", "unassigned_info.allocation_status",
+    "unassigned_info.details", "unassigned_info.failed_attempts",
+)  # fmt: skip
+_RECOVERY_FIELDS = ("start_time_in_millis", "source.snapshot", "index.size.recovered_in_bytes")
+_NAME_FIELDS = ("indices.*.state", "indices.*.aliases", "data_stream.*.*.name", "data_stream.*.*.data_streams")
+
+NAMES = Call(
+    "GET",
+    "/_cluster/state/metadata",
+    {"filter_path": ",".join(f"metadata.{name}" for name in _NAME_FIELDS)},
+    patience_s=_STATE_PATIENCE_S,
+    master=True,
+)
+WAITING = Call(
+    "GET",
+    "/_cluster/state/routing_table",
+    {"filter_path": ",".join(f"routing_table.indices.*.shards.*.{name}" for name in _COPY_FIELDS)},
+    master=True,
+)
+# Without security, Elasticsearch answers with one of these errors.
+PRIVILEGES = Call("GET", "/_security/user/_has_privileges", body={"cluster": [*_NEEDED]}, answers=_REFUSALS | {405})
+MAY_DELETE = Call("DELETE", f"/_snapshot/{quote(_NOTHING)}", answers=_REFUSALS | {403}, master=True)
+
+
+class RestRestores:
+    """Implements `engine.protocol.Restores`. `closed_count`: whether a call may include closed indices."""
+
+    def __init__(
+        self, ask: Callable[[Call, Callable[[Any], Any]], Awaitable[Any]], closed_count: Callable[[], Awaitable[bool]]
+    ) -> None:
+        self._asking = ask
+        self._closed_count = closed_count
+
+    async def holders(self, snapshot: str, uuid: str = "") -> Mapping[str, str]:
+        async def look(repository: str) -> tuple[str, str | None]:
+            call = replace(snapshots.snapshots_call(repository), answers=_REFUSALS)
+            one = (await self._ask(call, snapshots.listed)).get(snapshot)
+            return repository, None if one is None else one.uuid
+
+        known = await self._ask(snapshots.REPOSITORIES, snapshots.repositories)
+        found = await asyncio.gather(*(look(one.name) for one in known))
+        return {repository: its for repository, its in found if its is not None and uuid in {"", its}}
+
+    async def contents(self, repository: str, snapshot: str) -> Contents:
+        found = await self._ask(contents_call(repository, snapshot), contents)
+        with suppress(EngineError):  # the engine reads a file for each shard, which can take minutes
+            return replace(found, sizes=await self._ask(sizes_call(repository, snapshot), sizes))
+        return found
+
+    async def names(self) -> Mapping[str, NameKind]:
+        return await self._ask(NAMES, names)
+
+    async def begin(self, order: RestoreOrder) -> None:
+        refused = await self._ask(restore_call(order), refusal)
+        if refused is not None:
+            raise refused
+
+    async def seen(self) -> RestoresSeen:
+        """A primary that starts between the two calls still counts as left."""
+        routing = await self._ask(WAITING, waiting)
+        begun = await self._ask(begun_call(closed=await self._closed_count()), recovering)
+        found = []
+        for index, one in sorted(routing.items()):
+            other = begun.get(index)
+            if other is not None and one.snapshot in {"", other.snapshot}:
+                found.append(replace(other, shards=one.shards, left=one.left, failed=one.failed, problem=one.problem))
+            elif one.snapshot:
+                found.append(one)
+        return RestoresSeen(tuple(found), tuple(sorted(routing)))
+
+    async def lacking(self, engine: EngineKind, repository: str) -> Mapping[str, str]:
+        """OpenSearch cannot say what a login may do, so it gets two requests for names that nothing can have."""
+        if engine is EngineKind.ELASTICSEARCH:
+            return await self._ask(PRIVILEGES, unprivileged)
+        restore = restore_call(RestoreOrder(repository, _NOTHING, (_NOTHING,)))
+        asked = {RESTORE: replace(restore, answers=MAY_DELETE.answers), ROLLBACK: MAY_DELETE}
+        found = {way: await self._ask(call, forbidden) for way, call in asked.items()}
+        return {way: privilege for way, privilege in found.items() if privilege}
+
+    async def _ask(self, call: Call, read: Callable[[Any], T]) -> T:
+        found: T = await self._asking(call, read)
+        return found
+
+
+# calls
+
+
+def contents_call(repository: str, snapshot: str) -> Call:
+    params = {"filter_path": "snapshots.indices,snapshots.data_streams,snapshots.failures.index,snapshots.snapshot"}
+    return Call("GET", _path(repository, snapshot), params, patience_s=_PATIENCE_S, master=True)
+
+
+def sizes_call(repository: str, snapshot: str) -> Call:
+    params = {"filter_path": "snapshots.indices.*.stats.total.size_in_bytes"}
+    path = f"{_path(repository, snapshot)}/_status"
+    return Call("GET", path, params, answers=_REFUSALS, patience_s=_PATIENCE_S, master=True)
+
+
+def restore_call(order: RestoreOrder) -> Call:
+    """Start a restore. The engine creates all its indices or none, and answers before it fills them."""
+    body: dict[str, object] = {
+        "indices": [*order.names],
+        "include_global_state": False,
+        "include_aliases": order.aliases,
+    }
+    if order.pattern:
+        body |= {"rename_pattern": order.pattern, "rename_replacement": order.replacement}
+    path = f"{_path(order.repository, order.snapshot)}/_restore"
+    return Call("POST", path, body=body, answers=_REFUSALS, patience_s=_STATE_PATIENCE_S, master=True)
+
+
+def begun_call(*, closed: bool) -> Call:
+    """`closed`: also ask for hidden and closed indices."""
+    params = {"filter_path": ",".join(f"*.shards.{name}" for name in _RECOVERY_FIELDS)}
+    return Call("GET", "/_recovery", params | ({"expand_wildcards": "all"} if closed else {}))
+
+
+def _path(repository: str, snapshot: str) -> str:
+    return f"/_snapshot/{quote(repository, safe='')}/{quote(snapshot, safe='')}"
+
+
+# answers: each function raises as those of `engine.parse`
+
+
+def contents(body: Json) -> Contents:
+    (one,) = body["snapshots"]
+    return Contents(
+        tuple(sorted(one.get("indices", ()))),
+        tuple(sorted(one.get("data_streams", ()))),
+        frozenset(failure["index"] for failure in one.get("failures", ())),
+    )
+
+
+def sizes(body: Json) -> dict[str, int]:
+    (one,) = body["snapshots"]
+    return {name: index["stats"]["total"]["size_in_bytes"] for name, index in one["indices"].items()}
+
+
+def names(state: Json) -> dict[str, NameKind]:
+    """Return all that has a name. Beside its data streams, Elasticsearch lists their aliases."""
+    metadata, found = state.get("metadata", {}), {}
+    for name, index in metadata.get("indices", {}).items():
+        found[name] = NameKind.CLOSED if index["state"] == "close" else NameKind.INDEX
+        found |= dict.fromkeys(index.get("aliases", ()), NameKind.ALIAS)
+    for kind, listed in metadata.get("data_stream", {}).items():
+        found |= dict.fromkeys(listed, NameKind.DATA_STREAM if kind == "data_stream" else NameKind.ALIAS)
+    return found
+
+
+def refusal(body: Json) -> EngineError | None:
+    """Most refusals of a restore have the status 500, though they would never pass."""
+    return EngineError(error_reason(body, ""), status=HTTPStatus.BAD_REQUEST.value) if "error" in body else None
+
+
+def waiting(state: Json) -> dict[str, IndexRestore]:
+    """Return each index of the routing table. It has a snapshot only while a primary waits for one.
+
+    Once no node may take a primary, the engine ends its restore for good.
+    """
+    found = {}
+    for name, index in state.get("routing_table", {}).get("indices", {}).items():
+        copies = [copy for shard in index["shards"].values() for copy in shard]
+        left = [one for one in copies if one["primary"] and one.get("recovery_source", {}).get("type") == "SNAPSHOT"]
+        infos = [one.get("unassigned_info", {}) for one in left]
+        failed = [info for info in infos if info.get("allocation_status") == "deciders_no"]
+        said = next((info["details"] for info in failed if "failed_attempts" in info), "")
+        found[name] = IndexRestore(
+            index=name,
+            snapshot=left[0]["recovery_source"]["snapshot"] if left else "",
+            shards=len(index["shards"]),
+            left=len(left),
+            failed=len(failed),
+            problem=" ".join(said.split())[:_PROBLEM_MAX],
+        )
+    return found
+
+
+def recovering(body: Json) -> dict[str, IndexRestore]:
+    """Return the indices in `_recovery` with copies that come from a snapshot."""
+    found = {}
+    for name, index in body.items():
+        if shards := [one for one in index["shards"] if "snapshot" in one.get("source", {})]:
+            found[name] = IndexRestore(
+                index=name,
+                snapshot=shards[0]["source"]["snapshot"],
+                shards=len(shards),
+                done_bytes=sum(one["index"]["size"]["recovered_in_bytes"] for one in shards),
+                started_at_ms=min(one["start_time_in_millis"] for one in shards),
+            )
+    return found
+
+
+def unprivileged(body: Json) -> dict[str, str]:
+    return {_NEEDED[name]: name for name, has in sorted(body.get("cluster", {}).items()) if not has}
+
+
+def forbidden(body: Json) -> str:
+    """Return the privilege that the login lacks for this answer, empty if it lacks none."""
+    if body.get("status") != HTTPStatus.FORBIDDEN:
+        return ""
+    reason = error_reason(body, "")
+    return missing_privilege(reason) or reason

@@ -1,0 +1,82 @@
+"""New names for restored indices.
+
+The engines rename by a regular expression of Java. Shardlift must know each new name before, so it takes only texts
+with at most one group that matches anything.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+
+from shardlift.model.values import WrongValueError
+
+_LENGTH_MAX = 255
+_TEXT = re.compile(r"[\w.+-]*")
+_GROUPS = ("(.+)", "(.*)")
+
+
+@dataclass(frozen=True, slots=True)
+class Renaming:
+    """Replaces `before`, `group` and `after` by `replacement`, in which `$1` is what the group has matched.
+
+    `at_start`, `at_end`: the match must be there. Without a replacement, all names stay.
+    """
+
+    before: str = ""
+    group: str = ""
+    after: str = ""
+    replacement: str = ""
+    at_start: bool = False
+    at_end: bool = False
+
+    @classmethod
+    def of_template(cls, text: str) -> Renaming:
+        """Read `restored-*`, where the star is the old name. Raises WrongValueError."""
+        if not text:
+            return cls()
+        if len(text) > _LENGTH_MAX or not _is_text(text.replace("*", "")):
+            raise WrongValueError(
+                "this is no name of an index", "use lowercase letters, digits, - and _, and * for the old name"
+            )
+        return cls("", _GROUPS[0], "", text.replace("*", "$1"), at_start=True, at_end=True)
+
+    @classmethod
+    def of_java(cls, pattern: str, replacement: str) -> Renaming:
+        """Read a pattern such as `logs-(.+)`, and `old-$1`. A dot is only a dot. Raises WrongValueError."""
+        if not pattern and not replacement:
+            return cls()
+        inner = pattern.removeprefix("^").removesuffix("$").replace("\\.", ".").replace("\\+", "+")
+        before, group, after = inner.partition(next((one for one in _GROUPS if one in inner), _GROUPS[0]))
+        texts = before, after, replacement.replace("$1", "") if group else replacement
+        if not (inner and replacement and len(inner + replacement) <= 2 * _LENGTH_MAX and all(map(_is_text, texts))):
+            raise WrongValueError(
+                "Shardlift cannot foresee these names, so it could overwrite an index",
+                "give both a text with at most one (.+), such as logs-(.+), and a replacement such as old-$1",
+            )
+        at_start = pattern.startswith("^") or not before  # else Java would match (.*) once more, at the end
+        return cls(before, group, after, replacement, at_start, pattern.endswith("$"))
+
+    @property
+    def pattern(self) -> str:
+        """The regular expression with which Java finds the same names as `apply`."""
+        before, after = (text.replace(".", "\\.").replace("+", "\\+") for text in (self.before, self.after))
+        return f"{'^' * self.at_start}{before}{self.group}{after}{'$' * self.at_end}"
+
+    def apply(self, name: str) -> str:
+        """Return the new name. One that does not match stays."""
+        if not self.replacement:
+            return name
+        if not (self.group or self.at_start or self.at_end):
+            return name.replace(self.before, self.replacement)
+        start = name.rfind(self.before) if not (self.group or self.at_start) else name.find(self.before)
+        inside = start + len(self.before)
+        end = name.rfind(self.after, inside + (self.group == _GROUPS[0])) if self.group else inside
+        rest = name[end + len(self.after) :]
+        if start < 0 or end < 0 or (self.at_start and start) or (self.at_end and rest):
+            return name
+        return name[:start] + self.replacement.replace("$1", name[inside:end]) + rest
+
+
+def _is_text(text: str) -> bool:
+    return bool(_TEXT.fullmatch(text)) and text == text.lower()

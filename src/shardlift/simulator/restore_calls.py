@@ -1,0 +1,58 @@
+"""The calls of `engine.protocol.Restores` on a simulated cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from shardlift.errors import EngineError
+from shardlift.model import EngineKind
+from shardlift.model.restore import Contents, NameKind, RestoreOrder, RestoresSeen
+from shardlift.simulator import restores
+from shardlift.simulator.indices import Calling
+from shardlift.simulator.parts import SavedIndex
+from shardlift.simulator.snapshots import REPOSITORY
+from shardlift.simulator.world import World
+
+_REFUSED = 400
+
+
+class SimRestores:
+    """`call` wraps each call. `others`: the clusters whose repositories this one can read, by their names for these."""
+
+    def __init__(self, call: Calling, others: Callable[[], Mapping[str, World]] = dict) -> None:
+        self._call = call
+        self._others = others
+
+    async def holders(self, snapshot: str, uuid: str = "") -> Mapping[str, str]:
+        async with self._call("holders", snapshot) as world:
+            worlds = {REPOSITORY.name: world, **(self._others() if uuid else {})}
+            found = {name: one.snapshots[snapshot].uuid for name, one in worlds.items() if snapshot in one.snapshots}
+            return {name: its for name, its in found.items() if uuid in {"", its}}
+
+    async def contents(self, repository: str, snapshot: str) -> Contents:
+        async with self._call("contents", snapshot) as world:
+            return restores.contents(self._saved(world, repository, snapshot))
+
+    async def names(self) -> Mapping[str, NameKind]:
+        async with self._call("names") as world:
+            return restores.names(world)
+
+    async def begin(self, order: RestoreOrder) -> None:
+        async with self._call("begin_restore", order.snapshot, effect=True) as world:
+            restores.begin(world, order, self._saved(world, order.repository, order.snapshot))
+
+    async def seen(self) -> RestoresSeen:
+        async with self._call("restores") as world:
+            return restores.seen(world)
+
+    async def lacking(self, engine: EngineKind, repository: str) -> Mapping[str, str]:
+        """A simulated cluster has no logins."""
+        del engine, repository
+        return {}
+
+    def _saved(self, world: World, repository: str, snapshot: str) -> Mapping[str, SavedIndex]:
+        found = self._others().get(repository, world).saved_indices.get(snapshot)
+        if found is None:
+            remedy = "take a new snapshot: an earlier release of Shardlift has simulated this one"
+            raise EngineError(f"the snapshot {snapshot} has only the names of indices", status=_REFUSED, remedy=remedy)
+        return found
