@@ -26,10 +26,12 @@ async def test_a_canary_has_no_copy_until_a_person_approves_it(lab: Lab, strateg
     canary = task.total[0]
     assert [node.canary for node in task.plan.nodes] == [True, False, False]
     lab.world.write_every(5)
+    # A spare node runs the new version, too.
+    answers = (WaitAction.APPROVE,) if strategy is Strategy.SURGE else (WaitAction.APPROVE, WaitAction.REJECT)
     async with lab.driven() as driving:
         waits = await lab.until_blocked(task, "approval")
         assert f"task approve {task.id}" in (waits.blocked_by or "")
-        assert (waits.waits.kind, waits.waits.actions) == (WaitKind.APPROVAL, (WaitAction.APPROVE,))
+        assert (waits.waits.kind, waits.waits.actions) == (WaitKind.APPROVAL, answers)
         assert waits.steps_of(canary)[11].status is StepStatus.RUNNING
         node = lab.world.nodes[canary]
         assert (node.up, str(node.version), copies_on(lab, canary)) == (True, "3.4.0", 0)

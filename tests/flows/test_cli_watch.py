@@ -201,6 +201,21 @@ def test_a_key_answers_the_wait_for_approval(books: Call, fast_home: Path, monke
     assert [too_wide(one.plain, 80) for one in person.frames] == [[]] * len(person.frames)
 
 
+def test_a_key_rejects_the_canary(books: Call, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The command follows the rejection too, and its exit code says that the upgrade has not succeeded."""
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")
+    with terminal(["upgrade", "books", *TO, "--canary", "--watch"], fast_home, env={"NO_COLOR": "1"}) as person:
+        assert "\n  shardlift task reject books\n" in person.until("r to reject it")
+        person.type("r")
+        assert (person.end(), person.echoes) == (1, True)
+    assert [too_wide(one.plain, 80) for one in person.frames] == [[]] * len(person.frames)
+    rejection, upgrade = books("task", "list", "books", "--json")[1]["tasks"]
+    assert (rejection["kind"], rejection["status"], upgrade["status"]) == ("REJECTING", "SUCCESS", "FAILED")
+    for name in ("books", upgrade["task_id"]):
+        code, again, _ = books("task", "reject", name, "--watch", "--json")
+        assert (code, again["task_id"]) == (0, rejection["task_id"])
+
+
 def test_the_question_ends_with_a_signal_or_the_approval_of_somebody_else(books: Call, fast_home: Path) -> None:
     watch = ["task", "watch", "books"]
     with serving() as server:

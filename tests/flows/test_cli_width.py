@@ -49,6 +49,7 @@ SCRIPTS = {
         0 task retry NAME --watch
         0 task report NAME FOLDER/report.html
         0 restart NAME --canary
+        3 task reject NAME
         0 task approve NAME
         0 task abort NAME --watch
         0 task list NAME

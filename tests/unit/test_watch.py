@@ -218,12 +218,12 @@ def test_the_warnings_of_a_command_are_sentences(capsys) -> None:
 
 def answer(keys: Keys, terminal: int, typed: bytes) -> bool:
     """Type after a moment of quiet, and return whether that approves."""
-    keys.says_yes()
+    keys.pressed()
     time.sleep(keys.quiet_s)
-    assert (keys.says_yes(), keys.ready) == (False, True)
+    assert (keys.pressed(), keys.ready) == ("", True)
     os.write(terminal, typed)
     select.select([keys.file], [], [], 60)
-    return keys.says_yes()
+    return keys.pressed() == "y"
 
 
 def test_only_a_single_y_after_the_question_approves_and_an_error_restores_the_terminal() -> None:

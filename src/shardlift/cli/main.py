@@ -35,7 +35,7 @@ COMMANDS = {
     "status": ("status.status", "How all clusters stand, or one."),
     "check": ("upgrades.check", "Whether a cluster can be upgraded, and the plan. Changes nothing."),
     "upgrade": ("upgrades.upgrade", "Upgrade all nodes of a cluster, once all checks have passed."),
-    "task": ("tasks.app", "Follow, approve, pause, retry, abort or roll back a task."),
+    "task": ("tasks.app", "Follow, approve, reject, pause, retry, abort or roll back a task."),
     "route": ("upgrade_paths.app", "Upgrade paths: several upgrades in a row."),
     "reindex": ("reindexing.reindex", "Rebuild indices that a newer version cannot open."),
     "migrate": ("moves.migrate", "Move nodes to another zone, or spread them over several."),

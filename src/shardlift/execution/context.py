@@ -60,6 +60,12 @@ class AbortedError(ShardliftError):
     code = "aborted"
 
 
+class RejectedError(ShardliftError):
+    """Someone rejected the canary while it waited."""
+
+    code = "rejected"
+
+
 class SuspendedError(ShardliftError):
     """The task waits while no node is half-upgraded. `pause`: its own policy pauses it until someone resumes it."""
 
@@ -130,6 +136,7 @@ class StepContext:
     same time, such as the others of the batch. `other_program`: see `host_work`. `upgraded_batches`: names of the nodes
     that this task has upgraded, by batch. `restarts`: the task only restarts nodes. While copies move, call
     `adjust_rate` in each round, and say whether some do. `relocate`: record the new address of the node.
+    `rejects`: the id of the upgrade whose canary this task takes back, if it is a rejection.
     """
 
     task_id: str
@@ -155,6 +162,7 @@ class StepContext:
     other_program: Mapping[str, object] = field(default_factory=dict)
     upgraded_batches: tuple[frozenset[str], ...] = ()
     restarts: bool = False
+    rejects: str | None = None
     adjust_rate: Callable[[bool], Awaitable[None]] = _keep_rate
 
     @property

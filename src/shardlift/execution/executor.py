@@ -24,6 +24,7 @@ from shardlift.execution.context import (
     AbortedError,
     ClusterContext,
     Outcome,
+    RejectedError,
     Step,
     StepContext,
     StepFailedError,
@@ -42,6 +43,8 @@ from shardlift.execution.nodes.resume_state import ResumeState
 from shardlift.execution.nodes.spare_nodes import end_spares, spares_left
 from shardlift.execution.nodes.way_back import go_back
 from shardlift.execution.preparation import prepare_task, shown
+from shardlift.execution.rejection.steps import REJECTION_STEPS
+from shardlift.execution.rejection.turning import canary_note, turn_round
 from shardlift.execution.steps.allocation_hold import allocation_hold
 from shardlift.execution.steps.cluster_rejoin import cluster_rejoin
 from shardlift.execution.steps.configuration_backup import configuration_backup
@@ -115,7 +118,7 @@ class Event:
 
 
 class RelocatedError(Exception):
-    """A node has another address now. Another executor of the task continues, with a new connection to the cluster."""
+    """Another executor of the task continues: a node has another address now, or an abort has overtaken a rejection."""
 
 
 class _Stop(Exception):  # noqa: N818  (it ends the run, but is no error of the program)
@@ -130,10 +133,10 @@ def _ignore(_event: Event) -> None:
     return None
 
 
-def _own_steps(downtime: Downtime | None) -> dict[SubStep, Step]:
+def _own_steps(task: Task, downtime: Downtime | None) -> dict[SubStep, Step]:
     """Return the sub-steps that differ from `STEPS` in this task."""
     if downtime is None:
-        return {}
+        return dict(REJECTION_STEPS) if task.kind is TaskKind.REJECTING else {}
     return dict((RollbackSteps if downtime.rolls_back else DowntimeSteps)(downtime).steps)
 
 
@@ -159,7 +162,8 @@ class Executor:
         self._last = LastStep.of(context.journal, task)
         self._rows = rows_of(task)
         self._downtime = Downtime(context, task, self._rows) if task.plan.downtime else None
-        self._steps = ChainMap(_own_steps(self._downtime), STEPS)
+        self._steps = ChainMap(_own_steps(task, self._downtime), STEPS)
+        self._rejects = task.plan.undoes if task.kind is TaskKind.REJECTING else None
         self._resume_state = ResumeState(
             task.id,
             context.cluster,
@@ -191,6 +195,7 @@ class Executor:
         """
         failed = next((row for row in self._task.steps if row.status is StepStatus.FAILED), None)
         try:
+            self._unless_rejected()
             if failed is not None:
                 # A crash came after the sub-step had failed, and before the task ended.
                 return await self._fail(_Stop(failed.node, SubStep(failed.order), failed.desc))
@@ -208,8 +213,15 @@ class Executor:
             return await self._fail(stop)
         except AbortedError:
             return await self._abort()
+        except RejectedError:
+            return await self._turn_round()
         except SuspendedError as suspended:
             return await self._suspend(suspended)
+
+    def _unless_rejected(self) -> None:
+        """The request may have come while no process ran the task. The canary need not be up for its rejection."""
+        if self._task.rejected and not self._task.aborting:
+            raise RejectedError("an operator rejected the canary")
 
     async def _prepare_first(self) -> None:
         """Do what the request could not wait for. It comes before gates and windows, and changes no setting."""
@@ -263,7 +275,7 @@ class Executor:
         hosts = self._context.hosts
         if hosts.inspects:
             await self._undo_log.begin_on_hosts()
-        if self._task.kind not in {TaskKind.REBOOTING, TaskKind.ROLLING_BACK}:
+        if self._task.kind is not TaskKind.REBOOTING and self._task.plan.undoes is None:
             await hosts.prepare(self._context.image)
         # Once a node has begun, it may be down. Sub-step 5 of each node brings its new host up to date.
         if all(row.status is StepStatus.WAITING for row in self._rows.values()):
@@ -388,7 +400,7 @@ class Executor:
         try:
             self._observer(Event("begun", plan.name, step))
             outcome = await self._act(ctx, step, resuming=resuming)
-        except (FencedError, StoreError, AbortedError, SuspendedError):
+        except (FencedError, StoreError, AbortedError, RejectedError, SuspendedError):
             raise
         except ShardliftError as error:
             if await self._is_unreachable(error):
@@ -523,7 +535,14 @@ class Executor:
         )
         return TaskStatus.SUCCESS
 
+    async def _turn_round(self) -> TaskStatus:
+        if not await turn_round(self._context, self._task):
+            raise RelocatedError
+        return TaskStatus.FAILED
+
     async def _fail(self, stop: _Stop) -> TaskStatus:
+        if self._task.policy.canary and (await self._context.journal.control(self._task.id)).rejected:
+            return await self._turn_round()
         context, message = self._context, f"{stop.node}, sub-step {stop.step} ({stop.step.title}): {stop.message}"
         if self._downtime is None:
             notes = await self._go_back(stop)
@@ -536,6 +555,7 @@ class Executor:
                 await self._downtime.journal.turn_round(back, "; ".join((message, *notes)))
                 return TaskStatus.FAILED
         notes = *notes, *await self._restore(timeout_s=0), *await spares_left(self._undo_log)
+        notes += await canary_note(self._undo_log, self._task) if self._rejects else ()
         aborting = (await self._context.journal.control(self._task.id)).aborting
         if aborting and (done := self._done_nodes()):
             account = partial_account(self._task, done, self._context.image)
@@ -578,6 +598,7 @@ class Executor:
         account = [f"ended on request: {partial_account(self._task, done, self._context.image)}"]
         if keys := await self._context.journal.restored_keys(self._task.id):
             account.append(f"settings restored: {', '.join(keys)}")
+        account += await canary_note(self._undo_log, self._task) if self._rejects and not done else ()
         account += zones_left_empty(self._task.plan, self._context.cluster.nodes, done)
         if done and self._task.kind is TaskKind.UPGRADING:
             account.append("the cluster runs two versions until a new upgrade takes the nodes that are left")
@@ -676,5 +697,6 @@ class Executor:
             also_away=self._also_away[plan.name],
             other_program=program_in(self._rows[plan.name, step].progress),
             restarts=self._task.kind is TaskKind.REBOOTING,
+            rejects=self._rejects,
             upgraded_batches=self._batches[: self._number[plan.name]],
         )

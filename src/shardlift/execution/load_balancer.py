@@ -76,9 +76,9 @@ class ClusterLoadBalancer:
     async def restore(self) -> tuple[str, ...]:
         """Put back every node that is up. Return a line for each that is not; the undo log keeps it for the next try.
 
-        Raises EngineError if the cluster does not say which nodes are up.
+        A rejected canary stays out. Raises EngineError if the cluster does not say which nodes are up.
         """
-        changes = await self._open()
+        changes = await self.journal.but_for_canary(await self._open())
         if not changes:
             return ()
         if self.unreadable is not None:

@@ -228,11 +228,12 @@ class UndoLog:
     async def restore(self, *, key: str | None = None, kind: str | None = None) -> tuple[str, ...]:
         """Revert open changes, newest first: all of them, or only those to one key or of one kind.
 
-        Return a line for each setting that someone else has changed since.
+        The exclusion of a rejected canary ends only by its key. Return a line for each setting that someone else has
+        changed since.
         """
         notes: list[str] = []
-        voting_cleared = False
-        for change in await self._open():
+        voting_cleared, changes = False, await self._open()
+        for change in changes if key or kind else await self._journal.but_for_canary(changes):
             if (key is not None and change.key != key) or (kind is not None and change.kind != kind):
                 continue
             self._journal.lease.check()

@@ -244,6 +244,22 @@ class Driver(Hosts):
     async def discard(self, node: Node, *, key: str) -> None:
         """Delete the old data and the script that calls with this key have kept. The node is done."""
 
+    async def prepare_return(self, node: Node, image: Image, *, upgrade: str) -> None:
+        """Bring the image that the node ran before to its host, and require the backup of the key `upgrade`.
+
+        The node may run.
+        """
+        await self.prepare(image)
+
+    async def take_back(self, node: Node, image: Image, *, key: str, upgrade: str) -> Restored:
+        """Give the stopped node the image that it ran before the `upgrade`, and an empty data folder.
+
+        Plugins, settings, options and keystore become those of the backup of that key, without a list of initial
+        masters. Requires the backup of `key` too. The newer data stays on the host until `discard`.
+        """
+        changed = await self.switch(node, image, key=key, fresh_data=True)
+        return Restored(already=not changed, translated=(), kept=())
+
 
 class Machines(Driver):
     """A driver whose nodes have machines of their own. It can reboot those, and move a node to another one."""

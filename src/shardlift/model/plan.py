@@ -235,6 +235,10 @@ class Plan:
         return tuple(chain.from_iterable(self.batches))
 
     @property
+    def canary(self) -> NodePlan | None:
+        return next((node for node in self.nodes if node.canary), None)
+
+    @property
     def balances_at_end(self) -> bool:
         """Whether the engine has shard copies to rebalance after the last node.
 

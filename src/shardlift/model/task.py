@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -210,8 +211,13 @@ class Task:
             return self.between_nodes or paused(self.id)
         running = (row for row in self.steps if row.status is _RUNNING)
         waits = self.between_nodes or next((waits for row in running if (waits := row.waits)), None)
-        # The sub-step notices an approval only at its next look.
-        return None if waits and waits.kind is WaitKind.APPROVAL and self.approved else waits
+        # The sub-step notices an answer only at its next look.
+        return None if waits and waits.kind is WaitKind.APPROVAL and (self.approved or self.rejected) else waits
+
+    @property
+    def rejection_id(self) -> str:
+        """Return the id of the task that takes its canary back. It is known before that task exists."""
+        return str(uuid.uuid5(uuid.NAMESPACE_URL, f"shardlift:rejection:{self.id}"))
 
     @cached_property
     def succeeded(self) -> tuple[StepRow, ...]:

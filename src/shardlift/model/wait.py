@@ -36,12 +36,15 @@ class WaitKind(StrEnum):
 
 FOR_PEOPLE = frozenset({WaitKind.APPROVAL, WaitKind.HOST, WaitKind.PAUSE, WaitKind.HOP_BLOCKED, WaitKind.HOP_FAILED})
 """The waits that never end by themselves."""
+CAN_RETURN = "can_return"
+"""Key in the evidence of a wait for an approval: true if the canary has an old version, to which it may return."""
 
 
 class WaitAction(StrEnum):
     """What a person can do about a wait."""
 
     APPROVE = "approve"
+    REJECT = "reject"
     RESUME = "resume"
     RETRY = "retry"
     ABORT = "abort"
@@ -61,6 +64,7 @@ _ACTIONS: Mapping[WaitKind, tuple[WaitAction, ...]] = {
 }
 _COMMANDS: Mapping[str, tuple[str, ...]] = {
     WaitAction.APPROVE: ("shardlift task approve {}", "task_id"),
+    WaitAction.REJECT: ("shardlift task reject {}", "task_id"),
     WaitAction.RESUME: ("shardlift task resume {}", "task_id"),
     WaitAction.RETRY: ("shardlift task retry {}", "task_id"),
     WaitAction.ABORT: ("shardlift task abort {}", "task_id"),
@@ -94,7 +98,7 @@ class Wait:
 
     @property
     def actions(self) -> tuple[WaitAction, ...]:
-        return _ACTIONS.get(self.kind, ())
+        return _ACTIONS.get(self.kind, ()) + ((WaitAction.REJECT,) if self.evidence.get(CAN_RETURN) else ())
 
     @property
     def rules(self) -> tuple[str, ...]:

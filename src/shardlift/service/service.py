@@ -64,6 +64,7 @@ from shardlift.service.tasks.control import TaskControl
 from shardlift.service.tasks.groups import Groups
 from shardlift.service.tasks.node_work import NodeWork
 from shardlift.service.tasks.reindexing import IndexRebuilder
+from shardlift.service.tasks.rejection import Rejection
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
 from shardlift.service.tasks.upgrade_types import require_hands, require_type, targets, usual_target
 from shardlift.service.tasks.way_back import WayBack
@@ -485,6 +486,11 @@ class Service:
     @needs(Right.RUN_TASKS)
     async def approve(self, task_id: str, project_id: str | None = None) -> Task:
         return await self._changed("approve", self._control.approve, task_id, project_id)
+
+    @needs(Right.RUN_TASKS)
+    async def reject(self, task_id: str, project_id: str | None = None) -> Task:
+        """Reject the canary. The upgrade then ends as FAILED, and the task `rejection_id` takes the node back."""
+        return await self._changed("reject", Rejection(self.store, self.backend).request, task_id, project_id)
 
     @needs(Right.RUN_TASKS)
     async def retry(self, task_id: str, project_id: str | None = None) -> Task:

@@ -19,7 +19,7 @@ from shardlift.store.database import Database
 from shardlift.store.interruptions import add_failure, set_wait
 from shardlift.store.leases import Lease
 from shardlift.store.tables import UtcTime, cluster, node, recovery, setting_change, step, task
-from shardlift.store.turns import SPARE
+from shardlift.store.turns import KEEPS_CANARY_OUT, SPARE
 
 # Built once, because every journal write uses them. PostgreSQL needs the lock: after a plain SELECT, an old write could
 # commit after a new claim. Renewals of leases do not wait for it. SQLite's write transactions are exclusive, so
@@ -35,7 +35,7 @@ _OWN_LEASE = (
 )
 # Each journal write does this first. It locks the task, so that revisions follow the order of the commits.
 _REVISED = update(task).where(task.c.id == bindparam("of_task")).values(revision=task.c.revision + 1)
-_CONTROL = select(task.c.aborting, task.c.paused, task.c.approved, task.c.policy).where(
+_CONTROL = select(task.c.aborting, task.c.paused, task.c.approved, task.c.rejected, task.c.policy).where(
     task.c.id == bindparam("of_task")
 )
 _STEP = update(step).where(
@@ -128,6 +128,7 @@ class Control:
     paused: bool
     approved: bool
     policy: Policy
+    rejected: bool = False
 
 
 class Journal:
@@ -256,7 +257,8 @@ class Journal:
             row = (await connection.execute(_CONTROL, {"of_task": task_id})).one_or_none()
             if row is None:
                 raise FencedError(f"someone has deleted the task {task_id} and its cluster")
-            return Control(row.aborting, row.paused, row.approved, policy_from(row.policy))
+            rejected = row.rejected and not row.aborting  # an abort overtakes it
+            return Control(row.aborting, row.paused, row.approved, policy_from(row.policy), rejected)
 
     async def mark_active(self, task_id: str) -> None:
         """Record that the task works on a node again. Call this before you change anything."""
@@ -353,6 +355,16 @@ class Journal:
         )
         async with self._database.read() as connection:
             return tuple(from_row(SettingChange, row) for row in await connection.execute(query))
+
+    async def but_for_canary(self, changes: Sequence[SettingChange]) -> tuple[SettingChange, ...]:
+        """Return the changes without those that keep shards and clients away from a rejected canary."""
+        if not changes:
+            return ()
+        query = select(setting_change.c.id).join(task, task.c.id == setting_change.c.task_id)
+        query = query.where(setting_change.c.id.in_([change.id for change in changes]), KEEPS_CANARY_OUT)
+        async with self._database.read() as connection:
+            staying = set(await connection.scalars(query))
+        return tuple(change for change in changes if change.id not in staying)
 
     async def addresses(self) -> frozenset[str]:
         """Return the addresses of all nodes of all clusters."""

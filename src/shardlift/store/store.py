@@ -342,7 +342,7 @@ class Store:
             raise busy((await self.task(task_id)).cluster_id) from None
 
     async def request(self, task_id: str, *, paused: bool | None = None, approved: bool | None = None) -> None:
-        """Pause or resume a RUNNING task, or approve its canary. Does nothing if the task has ended."""
+        """Pause or resume a RUNNING task, or approve its canary. Does nothing if it has ended, or after a rejection."""
         values: dict[str, object] = {} if approved is None else {"approved": approved}
         if paused is not None:
             # The old reason to wait may be wrong now. The executor checks the policy again when the task continues.
@@ -351,6 +351,7 @@ class Store:
             await connection.execute(
                 update(task)
                 .where(task.c.id == task_id, task.c.status == str(TaskStatus.RUNNING), task.c.aborting.is_(False))
+                .where(task.c.rejected.is_(False))
                 .values(values | {"revision": task.c.revision + 1})
             )
 
@@ -367,6 +368,7 @@ class Store:
         """Abort a task: a RUNNING one at the next safe point, a FAILED one at once, with this `status`.
 
         `summary` says how far the task got. It follows the reason of the failure. Returns False if the task has ended.
+        It overtakes a rejection that has not begun.
         """
         async with self.database.write() as connection:
             done = await connection.execute(
@@ -376,7 +378,7 @@ class Store:
                     task.c.status.in_((str(TaskStatus.RUNNING), str(TaskStatus.FAILED))),
                     task.c.aborting.is_(False),
                 )
-                .values(aborting=True, revision=task.c.revision + 1)
+                .values(aborting=True, rejected=False, revision=task.c.revision + 1)
             )
             if done.rowcount != 1:
                 return False
@@ -539,12 +541,13 @@ async def set_policy(database: Database, task_id: str, change: Callable[[Policy]
     """Replace the task's policy by the result of `change`. `approved`: also approve its canary.
 
     Two changes at once do not overwrite each other. Returns False if the task has ended (except as FAILED), or if
-    someone has aborted it.
+    someone has aborted it or rejected its canary.
     """
     unfinished = (
         task.c.id == task_id,
         task.c.status.in_((str(TaskStatus.RUNNING), str(TaskStatus.FAILED))),
         task.c.aborting.is_(False),
+        task.c.rejected.is_(False),
     )
     async with database.write() as connection:
         row = (

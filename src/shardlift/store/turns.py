@@ -18,6 +18,19 @@ KEPT_FOR_RETRY = (SPARE, HOSTS)
 KEPT = "kept"
 """The files that hosts keep for a rollback. They stay while `Cluster.kept` is set."""
 
+_LATER = task.alias()
+KEEPS_CANARY_OUT = (
+    (task.c.kind == "REJECTING")
+    & task.c.status.in_(("RUNNING", "FAILED"))
+    & ~task.c.aborting
+    & setting_change.c.kind.in_(("token", "traffic"))
+    & ~select(_LATER.c.id)
+    .where(_LATER.c.cluster_id == task.c.cluster_id, _LATER.c.sequence > task.c.sequence)
+    .correlate(task)
+    .exists()
+)
+"""Of a change and its task: it keeps shards or clients away from a rejected canary, also after a failure."""
+
 LEASE_COLUMNS = (cluster.c.id, cluster.c.lease_owner, cluster.c.lease_until, cluster.c.epoch)
 
 
@@ -99,6 +112,7 @@ def _with_work() -> Select[Any]:
         # Once someone aborts a failed task, we must revert these, too.
         .where(or_(setting_change.c.kind.not_in(KEPT_FOR_RETRY), task.c.status != "FAILED", task.c.aborting))
         .where(or_(setting_change.c.kind != KEPT, cluster.c.kept.is_(None)))
+        .where(~KEEPS_CANARY_OUT)
         .exists()
     )
     its_turn, due = TURNS.c.place <= bindparam("project_max", type_=Integer), cluster.c.id.in_(DUE_JOBS)

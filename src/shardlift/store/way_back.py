@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
+from typing import Self
 
 from sqlalchemy import insert, select, update
 from sqlalchemy.exc import IntegrityError
@@ -23,7 +24,7 @@ class WayBackJournal(Journal):
     """The writes of the executor for the way back. Like all others, they need the cluster lease."""
 
     @classmethod
-    def of(cls, journal: Journal) -> WayBackJournal:
+    def of(cls, journal: Journal) -> Self:
         return cls(journal._database, journal.lease)  # noqa: SLF001  (its own base class)
 
     async def keeping(self, kept: Kept) -> None:
@@ -71,19 +72,19 @@ class WayBackJournal(Journal):
                 .where(task.c.id == back.plan.undoes)
                 .values(**ended, hold_until=None, waiting_for=None, revision=task.c.revision + 1)
             )
-            await _insert(connection, back)
+            await insert_way_back(connection, back)
 
 
 async def add_way_back(database: Database, back: Task) -> None:
     """Store a task that undoes one that has ended. Raises BusyError while another task runs."""
     try:
         async with database.write() as connection:
-            await _insert(connection, back)
+            await insert_way_back(connection, back)
     except IntegrityError:
         raise busy(back.cluster_id) from None
 
 
-async def _insert(connection: AsyncConnection, back: Task) -> None:
+async def insert_way_back(connection: AsyncConnection, back: Task) -> None:
     """Nobody can retry the undone task any more, and its upgrade path ends."""
     failed = (task.c.id == back.plan.undoes, task.c.status == str(TaskStatus.FAILED))
     await connection.execute(update(task).where(*failed).values(aborting=True, revision=task.c.revision + 1))

@@ -24,6 +24,7 @@ _REQUESTS = {
     "restart, replace or move nodes": "begin_work",
     "start nodes": "node.start start_nodes",
     "approve the canary": "approve",
+    "reject the canary": "reject",
     "pause the task": "pause",
     "resume the task": "resume",
     "retry the task": "retry",

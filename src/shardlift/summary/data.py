@@ -23,6 +23,7 @@ class ActionKind(StrEnum):
     PAUSE = auto()
     RESUME = auto()
     APPROVE = auto()
+    REJECT = auto()
     RETRY = auto()
     ROLLBACK = auto()
     FINALIZE = auto()

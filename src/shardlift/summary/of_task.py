@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 
 from shardlift.hosts.kinds import kind_of
-from shardlift.model import StepRow, StepStatus, SubStep, Task, TaskKind, Wait, paused
+from shardlift.model import StepRow, StepStatus, SubStep, Task, TaskKind, Wait, WaitAction, paused
 from shardlift.model.downtime import back_at, down_since, downtime_s, left_down
 from shardlift.model.task import NEW_IMAGE
 from shardlift.model.time_series import Served
@@ -200,6 +200,9 @@ class _Teller:
         standing = self.standing
         if self.task.plan.downtime:
             return self._runs_together()
+        if self.task.rejected:
+            said = text("{} ends its upgrade, and takes the canary {} back", self._name, some(self.task.current))
+            return self._summary(said, "", Fact("Then", "It joins empty", "with its old version"))
         said = text("{} {}", self._name, at_work(standing))
         if (left_s := ends_in_s(standing)) is not None:
             end = when(standing.now + timedelta(seconds=left_s), standing.now)
@@ -343,7 +346,11 @@ class _Teller:
         if missing:
             detail = text("{} {}", detail, sentence(missing))
         why = "Soon, because replicas are missing" if missing else "There is no hurry"
-        return self._summary(said, detail, third, approve, act="Yes", why=why)
+        actions = [approve]
+        if self.task.waits is not None and WaitAction.REJECT in self.task.waits.actions and empty:
+            actions.append(self._action(ActionKind.REJECT, text("Reject {}", one)))
+            detail = text("{} After a rejection it returns to its old version, and the upgrade ends.", detail)
+        return self._summary(said, detail, third, *actions, act="Yes", why=why)
 
     def by_hand(self) -> Summary:
         waits = self.task.waits

@@ -19,7 +19,7 @@ from shardlift.execution.executor import Event, Executor, RelocatedError
 from shardlift.execution.kept_files import free_kept_files
 from shardlift.execution.load_balancer import ClusterLoadBalancer
 from shardlift.execution.undo_log import UndoLog
-from shardlift.model import Cluster, Task, TaskStatus, Wait, WaitKind
+from shardlift.model import Cluster, Task, TaskKind, TaskStatus, Wait, WaitKind
 from shardlift.model.job import JobKind
 from shardlift.store.encryption import Encryption, EncryptionError
 from shardlift.store.hooks import HookStore
@@ -291,8 +291,11 @@ class Runner:
         """Remove what ended tasks have left on the hosts. What the newest task left stays while it can be retried."""
         changes = await UndoLog(journal, engine, "").on_hosts()
         for task_id in dict.fromkeys(change.task_id for change in changes):
-            if task_id == changes[0].task_id and _may_be_retried(await self._store.task(task_id)):
+            task = await self._store.task(task_id)
+            if task_id == changes[0].task_id and _may_be_retried(task):
                 continue
+            if task.kind is TaskKind.REJECTING and task.plan.undoes:  # it has taken over the files of its upgrade
+                await self._backend.hosts(cluster).tidy(key=task.plan.undoes)
             mine = [change for change in changes if change.task_id == task_id]
             await self._backend.hosts(cluster).tidy(key=task_id, hosts=[change.key for change in mine if change.key])
             for change in mine:

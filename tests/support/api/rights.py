@@ -55,6 +55,7 @@ _ROUTES = {
         POST A/clusters/{cluster}/replace; POST A/clusters/{cluster}/replace/checks
         POST A/clusters/{cluster}/restart; POST A/clusters/{cluster}/restart/checks
         POST A/tasks/{task_id}/retry; POST A/tasks/{task_id}/pause; POST A/tasks/{task_id}/resume
+        POST A/tasks/{task_id}/reject
         POST A/tasks/{task_id}/approve; PATCH A/tasks/{task_id}/policy; POST A/tasks/{task_id}/abort
         POST /clusters/{name}/upgrade; GET /clusters/{name}/upgrade/commands; POST /clusters/{name}/path/{action}
         POST /clusters/{name}/nodes/{kind}; POST /clusters/{name}/nodes/{kind}/checks

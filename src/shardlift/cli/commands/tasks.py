@@ -131,6 +131,19 @@ def approve(
     raise typer.Exit(begin_or_watch(session_of(context), begun, watch=watch, as_json=as_json, first="Approved."))
 
 
+@app.command("reject")
+def reject(
+    context: typer.Context, task: TaskId, *, watch: Watch = False, _: Verbose = False, as_json: AsJson = False
+) -> None:
+    """Reject the canary of an upgrade: it returns to its old version and joins empty, and the upgrade ends."""
+    session, rejected = session_of(context), client_of(context).post("tasks", task, "reject")
+    if watch:
+        raise typer.Exit(
+            watch_task(session, rejected["task_id"], as_json=as_json, since=rejected["revision"], undoing=True)
+        )
+    _answer(session, rejected, as_json=as_json, first="Rejected.")
+
+
 @app.command("policy")
 def policy(
     context: typer.Context,

@@ -19,7 +19,7 @@ _LOCAL_MODES, _CHARACTERS = 3, 6  # places in the attributes of a terminal
 class Keys:
     """Reads a terminal. `ready`: the question may be shown.
 
-    Only a `y` counts that comes alone, after the question and after a moment without keys. So nothing approves that
+    Only a key counts that comes alone, after the question and after a moment without keys. So nothing answers that
     was typed ahead or pasted, and neither does a word that somebody types for the shell.
     """
 
@@ -30,15 +30,15 @@ class Keys:
         self._usual: list[Any] | None = None
         self._last_key_s = 0.0
 
-    def says_yes(self) -> bool:
-        """Look at the keys, without waiting. Call it several times a second."""
+    def pressed(self) -> str:
+        """Return the key that counts, in lower case, or nothing. It does not wait: call it several times a second."""
         with suppress(OSError, termios.error):  # the terminal has gone
             if not in_background(self.file):
                 return self._read()
         self.ready = False
-        return False
+        return ""
 
-    def _read(self) -> bool:
+    def _read(self) -> str:
         now_s = time.monotonic()
         if self._usual is None:
             self._usual, modes = termios.tcgetattr(self._terminal), termios.tcgetattr(self._terminal)
@@ -50,9 +50,9 @@ class Keys:
         typed = os.read(self._terminal, 4096) if select.select([self._terminal], [], [], 0)[0] else b""
         if typed:
             self._last_key_s = now_s
-            return self.ready and quiet and typed in {b"y", b"Y"}
+            return typed.decode("latin-1").lower() if self.ready and quiet and len(typed) == 1 else ""
         self.ready = self.ready or quiet
-        return False
+        return ""
 
     def restore(self) -> None:
         """Give the terminal its modes back. Keys that were meant for the question do not reach the shell."""

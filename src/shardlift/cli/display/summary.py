@@ -34,7 +34,7 @@ def add_next_steps(sheet: Sheet, summary: Document | None, task: Document, *, bu
         for line in commands:
             sheet.command(by_name(line, task), indent=len(lead) + 2)
     for action in summary["actions"]:
-        if action["main"] and action["command"]:
+        if (action["main"] or action["kind"] == "reject") and action["command"]:  # a canary has two answers
             sheet.text(f"{action['label']}:").command(by_name(action["command"], task))
     return add_way_back(sheet, summary, task)
 

@@ -13,12 +13,13 @@ from shardlift.cli.display.following import Followed, between, is_done
 from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.screen import bar, row, rows_of, spinner
 from shardlift.cli.display.summary import add_next_steps
-from shardlift.model import StepStatus, SubStep, TaskStatus, WaitKind
+from shardlift.model import StepStatus, SubStep, TaskStatus, WaitAction, WaitKind
 from shardlift.summary.phase import Phase
 from shardlift.text.printed import printable
 from shardlift.text.readable import counted, size
 
 QUESTION = "Or approve it here: press y."
+_BOTH = "Or answer here: press y to approve it, or r to reject it."
 _ALL_SHOWN = 12  # nodes
 _WAITS_SHOWN = 3  # with more nodes at work, each gets one line
 
@@ -31,6 +32,16 @@ class TaskView:
     hop: str = ""
     asks: bool = False
     _printed: str = ""
+
+    @property
+    def answers(self) -> dict[str, WaitAction]:
+        """Return what each key does while the canary waits."""
+        offered = (self.followed.task.get("waits") or {}).get("actions", ())
+        return {"y": WaitAction.APPROVE} | ({"r": WaitAction.REJECT} if WaitAction.REJECT in offered else {})
+
+    @property
+    def question(self) -> str:
+        return _BOTH if "r" in self.answers else QUESTION
 
     def draw(self, sheet: Sheet) -> None:
         followed, below = self.followed, Sheet(sheet.console)
@@ -45,7 +56,7 @@ class TaskView:
         if summary and summary["state"] != "running":
             self._add_needs(below, rows_of(sheet) - len(sheet.lines) - len(below.lines) - 5)
         if self.asks:
-            below.blank().text(QUESTION, style="bold")
+            below.blank().text(self.question, style="bold")
         if task.get("phase") == Phase.PREPARES:
             row(sheet, spinner(sheet), "hosts", summary.get("detail", "get ready"), between(task["created_at"], None))
         self._add_nodes(sheet, rows_of(sheet) - len(sheet.lines) - len(below.lines) - 1)

@@ -20,10 +20,10 @@ from shardlift.cli.display.questions import at_terminal
 from shardlift.cli.display.screen import Screen, bar, can_redraw, log
 from shardlift.cli.display.summary import add_next_steps, add_way_back
 from shardlift.cli.display.task_log import TaskLog
-from shardlift.cli.display.task_view import QUESTION, TaskView, after_verdict, of_cluster, verdict
+from shardlift.cli.display.task_view import TaskView, after_verdict, of_cluster, verdict
 from shardlift.cli.display.upgrade_path import print_upgrade_path
 from shardlift.errors import ShardliftError
-from shardlift.model import TaskStatus, UpgradePathStatus, WaitKind
+from shardlift.model import TaskStatus, UpgradePathStatus, WaitAction, WaitKind
 from shardlift.model.wait import FOR_PEOPLE
 from shardlift.text.printed import command
 
@@ -32,10 +32,13 @@ _LOOKS_MAX = 600  # the checks of a hop can take minutes
 _LOOK_S, _KEY_S, _ASKING_S, _PATH_SUMMARY_S = 1.0, 0.1, 2.0, 10.0
 
 
-def watch_task(session: Session, task_id: str, *, as_json: bool, since: int | None = None) -> int:
+def watch_task(
+    session: Session, task_id: str, *, as_json: bool, since: int | None = None, undoing: bool = False
+) -> int:
     """Follow the task to its end, and run it if no server does. `since`: the last revision that the person knows.
 
-    Returns 0 if the task succeeded, 1 if not, and 130 after Ctrl-C.
+    Returns 0 if the task succeeded, 1 if not, and 130 after Ctrl-C. `undoing`: the person has asked to turn the task
+    round, so exit code and JSON are those of the task that does it.
     """
     client, cluster_id, followed = session.client(), None, None
     try:
@@ -53,6 +56,8 @@ def watch_task(session: Session, task_id: str, *, as_json: bool, since: int | No
     if followed.task["status"] == TaskStatus.SUCCESS and followed.summary.get("state") in {"waiting", "needs_operator"}:
         follow_path = command("shardlift route watch {}", followed.told.get("cluster_name") or cluster_id)
         say(f"its upgrade path has further steps; {next_step(session, follow_path)}")
+    if undoing and (back_id := followed.told.get("undone_by")):
+        followed = Followed(client.get("tasks", back_id, summary=True))
     if as_json:
         print_json(followed.whole())
     return 0 if followed.task["status"] == TaskStatus.SUCCESS else 1
@@ -112,9 +117,11 @@ class _Watcher:
 
     def _ask(self) -> None:
         """Ask until the wait for the approval ends, by a key here or by somebody else."""
-        followed, look_s = self._followed, time.monotonic() + _ASKING_S
+        followed, look_s, answer = self._followed, time.monotonic() + _ASKING_S, None
         with listening(sys.stdin) as keys:
-            while followed.waits_for_people == WaitKind.APPROVAL and not keys.says_yes():
+            while followed.waits_for_people == WaitKind.APPROVAL:
+                if answer := self._view.answers.get(keys.pressed()):
+                    break
                 self._set_question(is_open=keys.ready)
                 self._client.sleep(_KEY_S)
                 if time.monotonic() > look_s:
@@ -122,11 +129,15 @@ class _Watcher:
                     self._show()
                     look_s = time.monotonic() + _ASKING_S
         self._set_question(is_open=False)
-        if followed.waits_for_people == WaitKind.APPROVAL:
+        if answer is not None:
+            rejects = answer is WaitAction.REJECT
+            if rejects:  # that may need a download
+                say("Shardlift checks the cluster, and gets the old version for the canary ...")
             try:
-                followed.update(self._client.post("tasks", followed.task["task_id"], "approve"))
+                followed.update(self._client.post("tasks", followed.task["task_id"], answer))
             except ShardliftError as error:  # somebody else may just have ended the task
-                say(f"not approved: {error.message}")
+                remedy = f"; {error.remedy}" if rejects and error.remedy else ""
+                say(f"not {'rejected' if rejects else 'approved'}: {error.message}{remedy}")
                 followed.wait(self._client, rest=False, wait_s=0)
 
     def _set_question(self, *, is_open: bool) -> None:
@@ -135,7 +146,7 @@ class _Watcher:
             if self._screen:
                 self._screen.refresh()
             elif is_open:
-                say(QUESTION)
+                say(self._view.question)
 
 
 def _print_end(followed: Followed, hop: str = "") -> None:

@@ -21,13 +21,14 @@ from shardlift.execution.nodes.joining import JOIN_PAUSE_S, another_joins
 from shardlift.execution.nodes.missing_member import why_missing
 from shardlift.execution.nodes.stop_check import rule_input_for_stop, why_not_stop
 from shardlift.execution.shards.late_copies import move_late_copies
-from shardlift.model import ALLOCATION_ENABLE, NodeSeen, Severity, SubStep, Wait, WaitKind, paused
+from shardlift.model import ALLOCATION_ENABLE, EXCLUDE_NAME, NodeSeen, Severity, SubStep, Wait, WaitKind, paused
 from shardlift.planning.advice.by_hand import (
     downtime_instruction,
     instruction,
     replacement_instruction,
     restart_instruction,
 )
+from shardlift.planning.advice.by_hand_back import rejection_instruction
 from shardlift.planning.rules.returning import copies_can_return
 from shardlift.text.printed import named
 
@@ -48,7 +49,8 @@ class ByHand(ByOthers):
                     return Outcome("Someone has stopped the node.", {"todo": todo})
                 if members is None:
                     continue
-                todo = _todo(ctx, members.get(ctx.node.name))
+                if not todo or ctx.rejects is None:  # a node that stops no longer says where its data is
+                    todo = await _todo(ctx, members.get(ctx.node.name))
                 if await watch.may_stop():
                     then = "Shardlift continues when the node is back"
                     await _ask(ctx, f"you: on {named(ctx.node.name)}, {todo}. {then}", todo)
@@ -61,7 +63,7 @@ class ByHand(ByOthers):
 
     async def start(self, ctx: StepContext) -> Outcome:
         """If the old version runs again, for example after a reboot of the host, the person has to stop it again."""
-        todo, watch = str(ctx.evidence_of(SubStep.NODE_SHUTDOWN).get("todo") or _todo(ctx, None)), _Watch(ctx)
+        todo, watch = str(ctx.evidence_of(SubStep.NODE_SHUTDOWN).get("todo") or await _todo(ctx, None)), _Watch(ctx)
         async for _ in ctx.rounds(math.inf, pause_last_s=JOIN_PAUSE_S):
             members = None
             async with _asking(ctx, _respect_abort):
@@ -114,6 +116,8 @@ class _Watch:
     async def _read_problem(self) -> str | None:
         """Return why the node may not stop now. The last copies of new indices begin to leave it."""
         ctx = self._ctx
+        if ctx.rejects is not None:  # someone may have removed it
+            await ctx.undo_log.add_token(EXCLUDE_NAME, ctx.node.name)
         problem = await why_not_stop(ctx)
         if problem is not None and not problem.findings:
             return problem.message
@@ -147,12 +151,17 @@ class _Watch:
             await self._ctx.undo_log.restore(key=ALLOCATION_ENABLE)
 
 
-def _todo(ctx: StepContext, member: NodeSeen | None) -> str:
+async def _todo(ctx: StepContext, member: NodeSeen | None) -> str:
+    if ctx.rejects is not None:
+        place = None if member is None else (await ctx.engine.places()).get(member.name)
+        return rejection_instruction(member, ctx.image, place[2].get("data", "") if place else "")
     if not ctx.replaced:
         return restart_instruction(member, ctx.policy)
     if ctx.plan.host is not None or ctx.plan.fresh_data:
         return replacement_instruction(member, ctx.image, ctx.plan)
-    return (downtime_instruction if ctx.policy.downtime else instruction)(member, ctx.image)
+    if ctx.policy.downtime:
+        return downtime_instruction(member, ctx.image)
+    return instruction(member, ctx.image, canary=ctx.plan.canary)
 
 
 async def _ask(ctx: StepContext, reason: str, todo: str, **more: str) -> None:

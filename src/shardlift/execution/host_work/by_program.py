@@ -29,6 +29,12 @@ def program_in(progress: Mapping[str, object]) -> Mapping[str, object]:
 class ByProgram(ByOthers):
     """Implements `HostWork` by running the operator's program."""
 
+    async def backup(self, ctx: StepContext) -> Outcome:
+        """A program that knows no rejection fails here, while the canary still runs."""
+        if ctx.rejects is None:
+            return await super().backup(ctx)
+        return Outcome(f"Your program has fetched {ctx.image.reference}.", await _run(ctx, "fetch"))
+
     async def stop(self, ctx: StepContext) -> Outcome:
         evidence = await _run(ctx, "stop")
         async for _ in ctx.rounds(ctx.settings.stop_timeout_s):
@@ -48,7 +54,8 @@ class ByProgram(ByOthers):
         )
 
     async def replace(self, ctx: StepContext) -> Outcome:
-        return Outcome(f"Your program has installed {ctx.image.reference}.", await _run(ctx, "install"))
+        action = "install" if ctx.rejects is None else "reject"  # to install would keep the data of the new version
+        return Outcome(f"Your program has installed {ctx.image.reference}.", await _run(ctx, action))
 
     async def start(self, ctx: StepContext) -> Outcome:
         evidence, limit_s, member = await _run(ctx, "start"), ctx.settings.boot_timeout_s, None

@@ -6,6 +6,7 @@ import asyncio
 from dataclasses import replace
 
 from shardlift.execution.context import StepContext, StepFailedError
+from shardlift.execution.rejection.obstacles import present_obstacle
 from shardlift.model import ALLOCATION_ENABLE, NodeSeen
 from shardlift.planning.rules.availability import only_copies
 from shardlift.planning.rules.rule_input import RuleInput
@@ -16,6 +17,10 @@ from shardlift.text.readable import some
 
 async def why_not_stop(ctx: StepContext) -> StepFailedError | None:
     """Return why the node must not stop now, None if it may."""
+    if ctx.rejects is not None:
+        found = await present_obstacle(ctx.engine, ctx.cluster, ctx.node.name, ctx.image, ctx.plan.from_version)
+        if found is not None:
+            return StepFailedError(found.reason, remedy=found.remedy)
     members = await ctx.engine.nodes()
     if away := await _away(ctx, members):
         return _missing(ctx, away, members)

@@ -7,7 +7,14 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from shardlift.errors import EngineError, HookError
-from shardlift.execution.context import READING_REST, Outcome, StepContext, StepFailedError, SuspendedError
+from shardlift.execution.context import (
+    READING_REST,
+    Outcome,
+    RejectedError,
+    StepContext,
+    StepFailedError,
+    SuspendedError,
+)
 from shardlift.execution.nodes.ended_process import engine_ended
 from shardlift.execution.nodes.joining import JOIN_PAUSE_S, another_joins
 from shardlift.execution.nodes.missing_member import why_missing
@@ -27,6 +34,7 @@ from shardlift.model import (
     paused,
 )
 from shardlift.model.task import APPROVED_AT
+from shardlift.model.wait import CAN_RETURN
 from shardlift.planning.rules.unassigned import unexplained_unassigned
 from shardlift.text.printed import command
 
@@ -75,7 +83,7 @@ async def cluster_rejoin(ctx: StepContext) -> Outcome:
 
 
 async def _approved(ctx: StepContext, member: NodeSeen) -> None:
-    """Wait until someone approves the canary, or aborts the task.
+    """Wait until someone approves the canary, or aborts the task. Raises RejectedError.
 
     This wait has no limit. The cluster misses only replicas that no other node takes, and the wait names them. If
     someone removes the exclusion of the node in the meantime, Shardlift restores it.
@@ -83,6 +91,8 @@ async def _approved(ctx: StepContext, member: NodeSeen) -> None:
     reported, held, missing, read_at_s = "", 0, "", -math.inf
     async for _ in ctx.rounds(math.inf):
         control = await ctx.control()
+        if control.rejected:
+            raise RejectedError("an operator rejected the canary")
         if control.approved or control.aborting:
             return
         if control.paused:
@@ -104,6 +114,8 @@ async def _approved(ctx: StepContext, member: NodeSeen) -> None:
             evidence = {"task_id": ctx.task_id, "copies_held": held} | (
                 {"missing_replicas": missing} if missing else {}
             )
+            # A spare node runs the new version, too, and has the canary's copies.
+            evidence |= {} if ctx.restarts or ctx.plan.spare else {CAN_RETURN: True}
             await ctx.report(Wait(WaitKind.APPROVAL, reason, evidence).as_progress())
             reported = reason
 

@@ -194,6 +194,10 @@ class HostAgent(MoveAgent):
         """
         return not Answer(await self._call("revert", key, unit)).rows("refused")
 
+    async def require_revertible(self, key: str, unit: str) -> None:
+        """Raise DriverError unless the backup is there, and of an archive also the old programs. Changes nothing."""
+        await self._call("revertible", key, unit)
+
     async def tidy(self, key: str) -> None:
         """Remove all that calls with this key have left on the host, and staged packages if no other task uses them."""
         await self._call("tidy", key)

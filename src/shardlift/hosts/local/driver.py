@@ -222,6 +222,29 @@ class LocalDriver(AgentKeeper, Provisioner):
                 kept.remove(name)
         return files, notes, sorted(kept - {target})
 
+    async def prepare_return(self, node: Node, image: Image, *, upgrade: str) -> None:
+        if not (backup := NodePaths.of(self._nodes, node).backups / path_part(upgrade, "key")).is_dir():
+            raise DriverError(
+                f"the backup that the upgrade has made of {node.name} is gone",
+                remedy=f"put {backup} back, if you have a copy",
+            )
+        await self.prepare(image)
+
+    async def take_back(self, node: Node, image: Image, *, key: str, upgrade: str) -> Restored:
+        """Only the files that an upgrade changes return. Others, such as a renewed certificate, stay as they are."""
+
+        def of_images(paths: NodePaths) -> set[str]:
+            return {name for folder in paths.rendered.iterdir() for name in files_in(folder)}
+
+        await self.switch(node, image, key=key, fresh_data=True)
+        saved = await self.backup(node, key=upgrade)
+        names = {*await self._on(node, of_images), *_SETTINGS, *(f"{kind}.keystore" for kind in EngineKind)}
+        names -= {name for name in names if {name, *map(str, Path(name).parents)} & {*saved.links}}
+        restored = await self.put_back(node, [*sorted(names & {*saved.files}), MARKER], upgrade=upgrade, key=key)
+        for name in sorted(names - {*saved.files}):
+            await self.agent(node).ask("remove", key, self.unit(node), name)
+        return restored
+
     async def discard(self, node: Node, *, key: str) -> None:
         await super().discard(node, key=key)
         await self._change("discard", key, node)

@@ -355,6 +355,25 @@ class Units(AgentKeeper, Revertible):
         await self.start(node)
         return f"{package}:{version}"
 
+    async def prepare_return(self, node: Node, image: Image, *, upgrade: str) -> None:
+        await self.agent(node).require_revertible(upgrade, self.unit(node))
+        kind = (await self.agent(node).installed(self.unit(node))).kind
+        if kind != "archive":
+            await self.stage(node, kind, str(image.engine), str(image.version))
+
+    async def take_back(self, node: Node, image: Image, *, key: str, upgrade: str) -> Restored:
+        """The files come before the package, whose scripts read the keystore. Until the end, nothing starts the engine.
+
+        The installation has the key of the upgrade, because that backup has the plugins.
+        """
+        agent, unit = self.agent(node), self.unit(node)
+        names = (f"{image.engine}.yml", *_DEFAULTS, f"{image.engine}.keystore")
+        restored = await self.put_back(node, names, upgrade=upgrade, key=upgrade)
+        await agent.empty(key, unit)
+        await self._install(node, str(image.engine), str(image.version), upgrade)
+        await agent.finish(upgrade, unit)
+        return restored
+
     def _need_package(self, answer: Answer) -> None:
         for kind, package, version in answer.rows("lacks"):
             if self._images.extras.find(f"{package}:{version}", kind) is None:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
-from shardlift.model import EngineKind, Image, NodePlan, NodeSeen, Policy
+from shardlift.model import EngineKind, Image, NodePlan, NodeSeen, Policy, Version
 from shardlift.releases.built_in import is_built_in
 from shardlift.releases.packages import is_packaged, product_at, unit_of, vendor_package
 from shardlift.text.printed import command, named
@@ -22,16 +22,18 @@ _BUNDLED = re.compile(r"opensearch-.*|query-insights")  # the package replaces t
 _DIFFERENT = r"opensearch-agent\|arrow.memory\|java.security.manager\|SecuredForkJoin\|-XX:.*CMS\|-XX:.*ConcMark"
 
 
-def upgrade_commands(node: NodeSeen | None, image: Image) -> str | None:
+def upgrade_commands(node: NodeSeen | None, image: Image, *, canary: bool = False) -> str | None:
     """Return one line for a shell, or None if no such line would be right for the node.
 
     What can fail comes before the stop. If a step fails, none follows, and systemd may start the engine again.
+    `canary`: the line first saves the files that a rejection needs.
     """
-    if node is None or not is_packaged(node) or node.engine is not image.engine or _unusual(node):
+    if node is None or not has_line(node, image):
         return None
-    if vendor_package(node, node.version) != vendor_package(node, image.version):  # dnf refuses such an exchange
-        return None
-    return command("sudo bash -ec {}", "; ".join(_steps(node, image)))
+    saved, files = saved_files(image.engine, image.version)
+    copy = f"mkdir -p -m 700 {saved}; cd /etc/{image.engine}; cp -a {' '.join(files)} {saved}"
+    save = f"test -e {saved}/{files[-1]} || ({copy})"
+    return command("sudo bash -ec {}", "; ".join((*([save] if canary else []), *package_steps(node, image))))
 
 
 def before_downtime(node: NodeSeen, image: Image) -> tuple[str, str]:
@@ -52,14 +54,32 @@ def downtime_instruction(node: NodeSeen | None, image: Image) -> str:
     )
 
 
-def instruction(node: NodeSeen | None, image: Image) -> str:
+def has_line(node: NodeSeen, image: Image) -> bool:
+    """Whether the vendor's package and the vendor's plugins are all that the node needs for the image."""
+    if not is_packaged(node) or node.engine is not image.engine or _unusual(node):
+        return False
+    return vendor_package(node, node.version) == vendor_package(node, image.version)  # dnf refuses an exchange
+
+
+def saved_files(engine: EngineKind, new: Version) -> tuple[str, tuple[str, ...]]:
+    """Return the folder in which a canary's host keeps what this version changes, and the names of these files."""
+    return f"/var/cache/{engine}-before-{new}", ("jvm.options", "log4j2.properties", f"{engine}.keystore")
+
+
+def instruction(node: NodeSeen | None, image: Image, *, canary: bool = False) -> str:
     """Return what to do on the host, as the rest of a sentence such as `on data-3, ...`."""
+    if canary and (node is None or not has_line(node, image)):
+        return f"first copy the configuration folder, which a rejection would need; then {_what(node, image)}"
+    return _what(node, image, canary=canary)
+
+
+def _what(node: NodeSeen | None, image: Image, *, canary: bool = False) -> str:
     if node is None:  # nobody knows any more where it came from
         return (
             f"upgrade the node's own package, archive or container so that it runs {image.reference}, with the same "
             "configuration and data folder, and start it"
         )
-    if (commands := upgrade_commands(node, image)) is not None:
+    if (commands := upgrade_commands(node, image, canary=canary)) is not None:
         source = f"first add {needed} unless the host has it; then " if (needed := new_source(node, image)) else ""
         zypper = ". If the host has zypper, do the same with it: download, stop, install, start"
         return f"{source}run `{commands}`{zypper if node.installed_as == 'rpm' else ''}"
@@ -165,20 +185,26 @@ def _plugin_files(node: NodeSeen, image: Image) -> dict[str, str]:
 
 
 def _downloads(node: NodeSeen, image: Image) -> Iterator[str]:
-    version = str(image.version)
-    download, _ = (_deb if node.installed_as == "deb" else _rpm)(vendor_package(node, image.version), version)
+    version, back = str(image.version), image.version < node.version
+    download, _ = (_deb if node.installed_as == "deb" else _rpm)(
+        vendor_package(node, image.version), version, back=back
+    )
     yield from download
     for name, file in _plugin_files(node, image).items():
         yield command("curl --fail --location --output {} {}", file, _FILES[image.engine].format(name, version))
 
 
-def _steps(node: NodeSeen, image: Image) -> Iterator[str]:
-    """Yield the commands. The names in them are of a known form, because the whole line is quoted already."""
+def package_steps(node: NodeSeen, image: Image, stopped: Iterable[str] = ()) -> Iterator[str]:
+    """Yield the commands. The names in them are of a known form, because the whole line is quoted already.
+
+    `stopped`: further commands, which run right before the installation. The image may be older than the node.
+    """
+    back = image.version < node.version
     engine, version = str(image.engine), str(image.version)
     old = [one.name for one in node.plugins if not _is_bundled(node, one.name)]
     tool = f"/usr/share/{engine}/bin/{engine}-plugin"
     package = vendor_package(node, image.version)
-    _, install = (_deb if node.installed_as == "deb" else _rpm)(package, version)
+    _, install = (_deb if node.installed_as == "deb" else _rpm)(package, version, back=back)
     yield from _downloads(node, image)
     yield command("systemctl stop {}", engine)
     # Packages start the engine themselves, but it must wait for its plugins.
@@ -187,9 +213,10 @@ def _steps(node: NodeSeen, image: Image) -> Iterator[str]:
     yield command("systemctl mask --runtime {}", engine)
     for name in old:
         yield command("{} remove {} || true", tool, name)
+    yield from stopped
     # Without the variable, OpenSearch's package may write its demo certificates into the configuration.
     yield f"DISABLE_INSTALL_DEMO_CONFIG=true {install}"
-    if image.engine is EngineKind.OPENSEARCH and new_source(node, image):
+    if image.engine is EngineKind.OPENSEARCH and new_source(node, image) and not back:
         yield from _fit_jvm_options(node, version)
     for file in _plugin_files(node, image).values():
         yield command("{} install --batch {}", tool, f"file://{file}")
@@ -199,28 +226,26 @@ def _steps(node: NodeSeen, image: Image) -> Iterator[str]:
     yield command("systemctl restart {}", engine)
 
 
-def _deb(name: str, version: str) -> tuple[tuple[str, ...], str]:
+def _deb(name: str, version: str, *, back: bool) -> tuple[tuple[str, ...], str]:
     """Return how to download the package, and how to install it. Edited files stay."""
     package = f"{name}={version}"
+    get = "apt-get install --yes --allow-change-held-packages" + (" --allow-downgrades" if back else "")
     download = (
         command("held=$(apt-mark showhold {})", name),
         "apt-get update || true",  # another source may be broken
-        command("apt-get install --yes --allow-change-held-packages --download-only {}", package),
+        command(get + " --download-only {}", package),
     )
-    install = (
-        "DEBIAN_FRONTEND=noninteractive apt-get install --yes --allow-change-held-packages "
-        "--option Dpkg::Options::=--force-confold {}"
-    )
+    install = "DEBIAN_FRONTEND=noninteractive " + get + " --option Dpkg::Options::=--force-confold {}"
     return download, command(install, package)
 
 
-def _rpm(name: str, version: str) -> tuple[tuple[str, ...], str]:
+def _rpm(name: str, version: str, *, back: bool) -> tuple[tuple[str, ...], str]:
     """Return how to download the package, and how to install it. dnf asks before it trusts a new key."""
     # Elastic's manual leaves its source disabled.
     source = '--setopt="*elastic*.enabled=1" ' if name.startswith(EngineKind.ELASTICSEARCH) else ""
-    package = f"{name}-{version}"
-    download = command("dnf install --refresh --downloadonly " + source + "{}", package)
-    return (download,), command("dnf install --assumeyes " + source + "{}", package)
+    package, dnf = f"{name}-{version}", "dnf downgrade" if back else "dnf install"
+    download = command(dnf + " --refresh --downloadonly " + source + "{}", package)
+    return (download,), command(dnf + " --assumeyes " + source + "{}", package)
 
 
 def _fit_jvm_options(node: NodeSeen, version: str) -> Iterator[str]:

@@ -242,6 +242,16 @@ async def approve(caller: SignedIn, task: OfTask) -> TaskDocument:
     return _task(caller, await caller.service.approve(task.id, caller.scope))
 
 
+@router.post("/tasks/{task_id}/reject", summary="Rejects a task's canary")
+@serves(Service.reject)
+async def reject(caller: SignedIn, task: OfTask) -> TaskDocument:
+    """Answers once the canary's host has the old version.
+
+    The upgrade then ends as FAILED. At that moment a task of the kind REJECTING begins: see `undone_by`.
+    """
+    return _task(caller, await caller.service.reject(task.id, caller.scope))
+
+
 @router.patch("/tasks/{task_id}/policy", summary="Changes a task's policy", openapi_extra=body_of(PolicyChangeBody))
 @serves(Service.set_policy)
 async def change_policy(caller: SignedIn, task: OfUnfinished) -> TaskDocument:

@@ -36,19 +36,19 @@ class TaskControl:
 
     async def pause(self, task: Task) -> None:
         """Pause a RUNNING task before its next node. If its canary waits for approval, it pauses at once."""
-        _in_progress(task, "paused")
+        in_progress(task, "paused")
         if not task.paused:
             await self._store.request(task.id, paused=True)
 
     async def resume(self, task: Task) -> None:
         """Let a paused task continue as soon as it is its turn."""
-        _in_progress(task, "resumed")
+        in_progress(task, "resumed")
         if task.paused:
             await self._store.request(task.id, paused=False)
 
     async def approve(self, task: Task) -> None:
         """Let the canary take shards, and the other nodes follow. The canary need not be back yet."""
-        _in_progress(task, "approved")
+        in_progress(task, "approved")
         if not any(node.canary for node in task.plan.nodes):
             raise RefusedError(
                 f"task {task.id} has no canary to approve",
@@ -56,6 +56,7 @@ class TaskControl:
             )
         if not task.approved:
             await self._store.request(task.id, approved=True)
+            _require_not_rejected(await self._store.task(task.id), "approved")  # of two answers, the first one counts
 
     async def set_policy(self, task: Task, change: PolicyChange) -> None:
         """Change the policy. A RUNNING task follows it from the next node on, a FAILED task after its retry.
@@ -64,7 +65,7 @@ class TaskControl:
         """
         policy = changed_policy(task.policy, change)
         if task.status is not TaskStatus.FAILED or task.aborting:
-            _in_progress(task, "given another policy")
+            in_progress(task, "given another policy")
         if change.canary and not task.policy.canary:
             raise UsageError(
                 f"task {task.id} was planned without a canary",
@@ -89,7 +90,9 @@ class TaskControl:
             require(Right.ROLL_BACK)
         if task.status is TaskStatus.FAILED and not task.aborting:
             await self._store.request_retry(task.id)
-        elif task.status is not TaskStatus.RUNNING or task.execute_times == 1 or task.aborting:
+            return
+        _require_not_rejected(task, "retried")
+        if task.status is not TaskStatus.RUNNING or task.execute_times == 1 or task.aborting:
             raise RefusedError(
                 f"task {task.id} is {task.status}{' and was aborted' if task.aborting else ''}; only a FAILED one that "
                 "was not aborted can be retried",
@@ -125,8 +128,17 @@ class TaskControl:
         return replace(task, queue_position=position, between_nodes=Wait(WaitKind.QUEUE, reason))
 
 
-def _in_progress(task: Task, what: str) -> None:
-    """Raises RefusedError for a task that has ended or is being aborted."""
+def _require_not_rejected(task: Task, what: str) -> None:
+    if task.rejected:
+        raise RefusedError(
+            f"task {task.id} cannot be {what}: an operator has rejected its canary",
+            remedy="start a new upgrade once the canary runs its old version again",
+        )
+
+
+def in_progress(task: Task, what: str) -> None:
+    """Raises RefusedError for a task that has ended or is about to end."""
+    _require_not_rejected(task, what)
     if task.status is TaskStatus.RUNNING and not task.aborting:
         return
     if task.status is TaskStatus.RUNNING:

@@ -82,6 +82,17 @@ revert() {
     done
 }
 
+revertible() {
+    describe
+    test -e "$task/$unit/config.tar" && version=$(cat "$task/$unit/version") ||
+        fail "the backup that the upgrade has made of $unit is gone" "put $task back, if you have a copy"
+    case $kind in archive*) ;; *) return 0 ;; esac
+    test "$(installed_version)" != "$version" && test "$(package_state)" = installed || return 0 # the return has begun
+    is_apart && old=$(cat "$task/$unit/engine") || old=$real/$PREVIOUS
+    as_engine test -e "$old/lib/$product-$version.jar" ||
+        fail "$old does not have the programs of $product $version any more" "put them back there"
+}
+
 guard_settings() { # against the demo configuration; the file stays as it is until `restore_settings`
     name=$product.yml settings=$task/$unit/settings
     test $product = opensearch || return 0

@@ -28,6 +28,7 @@
 #     write KEY UNIT NAME SHA256            replace a configuration file by standard input, which has this digest
 #     revert KEY UNIT                       replace the files that an upgrade changes by those of the backup, unless the
 #                                           old version was tried before and refused
+#     revertible KEY UNIT                   fail unless the backup is there, and of an archive the programs from before
 #     neighbours UNIT                       the other engines that run on this host
 #     reboot KEY UNIT                       reboot the host once, while the engine is stopped; it stays down until `start`
 #     rebooted KEY UNIT                     whether that has happened

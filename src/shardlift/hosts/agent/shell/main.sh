@@ -19,7 +19,7 @@ main() {
     rehearse) count $# 3 && valid_unit "$1" && valid_package "$2" "$3" ;;
     installing | tidy) count $# 1 && valid_key "$1" ;;
     backup | revert | finish | reboot | rebooted | pack | empty | discard) count $# 2 && valid_key "$1" && valid_unit "$2" ;;
-    verify | untouched | free) count $# 2 && valid_key "$1" && valid_unit "$2" ;;
+    revertible | verify | untouched | free) count $# 2 && valid_key "$1" && valid_unit "$2" ;;
     keep) count $# 3 && valid_key "$1" && valid_unit "$2" && valid_part "$3" ;;
     return) count $# 3 && valid_key "$1" && valid_unit "$2" && valid_digest "$3" ;;
     packed) count $# 4 && valid_key "$1" && valid_unit "$2" && valid_digest "$3" && valid_count PART "$4" ;;

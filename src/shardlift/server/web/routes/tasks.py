@@ -40,7 +40,8 @@ from shardlift.watching.monitor import FRESH_S
 router = APIRouter()
 
 _NEXT_MAX = 20  # so many clusters does the page of a task ask, to offer the next one
-_PLAIN = {"approve", "pause", "resume", "retry", "abort"}
+_TURN_S = 5.0  # a canary that waits looks for its answer every two seconds
+_PLAIN = {"approve", "reject", "pause", "resume", "retry", "abort"}
 _CHANGES = {"remove_gates": PolicyChange(gates={}), "remove_windows": PolicyChange(windows=[])}
 
 
@@ -208,11 +209,21 @@ async def act(visit: Visit, task_id: str, action: str) -> Response:
             await getattr(service, action)(task.id)
         except RefusedError as error:
             raise await _too_late(visit, task.id) or error from None
+        if action == "reject":
+            return done(visit, f"/tasks/{await _rejection(service, task.id)}")
     elif action == "fail":
         return done(visit, f"/tasks/{task.id}?{urlencode({'fails': await _let_fail(service, task)})}")
     else:
         raise HTTPException(404)
     return done(visit, f"/tasks/{task.id}")
+
+
+async def _rejection(service: Service, task_id: str) -> str:
+    """Return the id of the task that takes the canary back. If it does not begin soon, that of the upgrade."""
+    task, until_s = await service.task(task_id), service.clock.elapsed_s() + _TURN_S
+    while task.rejected and task.status is TaskStatus.RUNNING and (left_s := until_s - service.clock.elapsed_s()) > 0:
+        task = await service.wait_task(task_id, task.revision, left_s)
+    return task.rejection_id if task.rejected and task.status is not TaskStatus.RUNNING else task_id
 
 
 async def _too_late(visit: Visitor, task_id: str) -> RefusedError | None:
@@ -221,7 +232,7 @@ async def _too_late(visit: Visitor, task_id: str) -> RefusedError | None:
     noun, at = NOUNS[task.kind], task.ended_at or now
     if task.aborting:
         records = await summaries.records_of(visit.service, task)
-        by = next((one for one in reversed(records) if one.action == "abort" and one.accepted), None)
+        by = next((one for one in reversed(records) if one.action in {"abort", "reject"} and one.accepted), None)
         said = f"this {noun} was ended by {by.who if by else 'someone'} {at_time(by.at if by else at, now)}"
     elif task.status is not TaskStatus.RUNNING:
         said = f"this {noun} {'was done' if task.status is TaskStatus.SUCCESS else 'failed'} {at_time(at, now)}"

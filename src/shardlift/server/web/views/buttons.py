@@ -13,6 +13,7 @@ _PLACES: Mapping[ActionKind, tuple[str, bool]] = {
     ActionKind.PAUSE: ("/tasks/{task}/do/pause", True),
     ActionKind.RESUME: ("/tasks/{task}/do/resume", True),
     ActionKind.APPROVE: ("/tasks/{task}/do/approve", True),
+    ActionKind.REJECT: ("/tasks/{task}/do/reject", True),
     ActionKind.RETRY: ("/tasks/{task}/do/retry", True),
     ActionKind.ROLLBACK: ("/tasks/{task}/rollback", False),
     ActionKind.FINALIZE: ("/tasks/{task}/finalize", False),

@@ -18,6 +18,7 @@ from shardlift.summary.wording import NOUNS, count, joined, named, quantity, spa
 
 _ACTIONS = {
     "approve": "approved the canary",
+    "reject": "rejected the canary",
     "pause": "asked for a pause",
     "resume": "resumed it",
     "retry": "let Shardlift try again",
@@ -92,7 +93,7 @@ def rules(task: Task) -> Iterator[tuple[str, str]]:
     """Yield how the task goes from node to node."""
     yield from _of_plan(task.plan)
     if task.policy.canary:
-        yield "Canary", "Approved" if task.approved else "Waits for an approval"
+        yield "Canary", "Approved" if task.approved else "Rejected" if task.rejected else "Waits for an approval"
     yield from _of_policy(task.policy)
 
 

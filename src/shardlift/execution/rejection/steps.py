@@ -1,0 +1,136 @@
+"""The sub-steps in which a rejection differs from an upgrade. All others are the same.
+
+The canary's exclusion holds until sub-step 11 has seen the old version. Up to the stop, the task waits instead of
+failing if the cluster cannot do without the canary: it harms nobody meanwhile, and an operator can abort the wait.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable, Mapping
+
+from shardlift.execution.context import READING_REST, Outcome, StepContext, StepFailedError
+from shardlift.execution.host_work import host_work
+from shardlift.execution.nodes.stop_check import why_not_stop
+from shardlift.execution.steps.task_status_update import task_status_update
+from shardlift.model import EXCLUDE_NAME, Health, NodeSeen, SubStep
+from shardlift.text.readable import counted
+
+
+async def keep_out(ctx: StepContext) -> Outcome:
+    """Sub-step 0: keep shards away from the canary. May run twice: the undo log knows the exclusion."""
+    await ctx.undo_log.add_token(EXCLUDE_NAME, ctx.node.name)
+    return Outcome("The canary stays excluded, so it takes no shard copies.")
+
+
+async def may_return(ctx: StepContext) -> Outcome:
+    """Sub-step 1: wait until the canary may return, and record its identity. May run twice: it only waits.
+
+    The usual rules would ask for replicas that only the canary can take, and that wait for this very task.
+    """
+    notes = await ctx.undo_log.reassert()
+    member = await _until_it_may_stop(ctx)
+    noted = f" Noted: {'; '.join(notes)}." if notes else ""
+    said = f"The canary holds no copy, and all other nodes are there with an old version.{noted}"
+    if member is None:
+        return Outcome(said)
+    return Outcome(said, {"ephemeral_id": member.ephemeral_id, "node_id": member.id, "version": str(member.version)})
+
+
+async def old_release(ctx: StepContext) -> Outcome:
+    """Sub-step 5: make sure that the host has all that the old version needs. May run twice: backups stay."""
+    if ctx.policy.operated:
+        return await host_work(ctx.policy).backup(ctx)
+    ctx.check_lease()
+    await ctx.driver.prepare_return(ctx.node, ctx.image, upgrade=_upgrade(ctx))
+    await ctx.driver.backup(ctx.node, key=ctx.task_id)
+    old = await ctx.driver.backup(ctx.node, key=_upgrade(ctx))
+    return Outcome(
+        f"The host has {ctx.image.reference}, and {counted(len(old.files), 'file')} from before the upgrade.",
+        {"digest": old.digest, "plugins": [f"{plugin.name} {plugin.version}" for plugin in old.plugins]},
+    )
+
+
+async def stop(ctx: StepContext) -> Outcome:
+    """Sub-step 6: stop the canary. Checks first what sub-step 1 has checked. May run twice, as each stop."""
+    if not ctx.policy.by_hand:  # that stop repeats the check for as long as the person takes
+        await _until_it_may_stop(ctx)
+    return await host_work(ctx.policy).stop(ctx)
+
+
+async def take_back(ctx: StepContext) -> Outcome:
+    """Sub-step 7: give the canary its old engine, plugins and files, and an empty data folder.
+
+    Checks first: whether the cluster misses data. May run twice: the host records what it has done.
+    """
+    if (await ctx.engine.health()).status is Health.RED:
+        raise StepFailedError(
+            "the cluster is red while the canary is down, so the canary keeps its data",
+            remedy="GET _cluster/allocation/explain says why a primary is missing; bring it back, then retry",
+        )
+    if ctx.policy.operated:
+        return await host_work(ctx.policy).replace(ctx)
+    ctx.check_lease()
+    restored = await ctx.driver.take_back(ctx.node, ctx.image, key=ctx.task_id, upgrade=_upgrade(ctx))
+    return Outcome(
+        f"The node's engine is {ctx.image.reference} again, and its data path is empty.",
+        {"image_id": ctx.image.id, "fresh_data": True, "translated": restored.translated, "changed": restored.diffs},
+    )
+
+
+async def old_configuration(ctx: StepContext) -> Outcome:
+    """Sub-step 8: only reports. The files have returned with the engine, because its package reads them."""
+    if ctx.policy.operated:
+        return await host_work(ctx.policy).restore(ctx)
+    done = ctx.evidence_of(SubStep.NODE_REPLACEMENT)
+    return Outcome(
+        "The configuration is that of before the upgrade, without a list of initial masters.",
+        {"translated": done.get("translated", ()), "kept": (), "diffs": done.get("changed", ())},
+    )
+
+
+async def finish(ctx: StepContext) -> Outcome:
+    """Sub-step 12: also delete the data that the upgrade has put aside. May run twice: what is gone stays gone."""
+    outcome = await task_status_update(ctx)
+    if not ctx.policy.operated:
+        ctx.check_lease()
+        await ctx.driver.discard(ctx.node, key=_upgrade(ctx))
+    return outcome
+
+
+REJECTION_STEPS: Mapping[SubStep, Callable[[StepContext], Awaitable[Outcome]]] = {
+    SubStep.DATA_MIGRATION: keep_out,
+    SubStep.SAFETY_CHECK: may_return,
+    SubStep.CONFIGURATION_BACKUP: old_release,
+    SubStep.NODE_SHUTDOWN: stop,
+    SubStep.NODE_REPLACEMENT: take_back,
+    SubStep.CONFIGURATION_RESTORATION: old_configuration,
+    SubStep.TASK_STATUS_UPDATE: finish,
+}
+
+
+async def _until_it_may_stop(ctx: StepContext) -> NodeSeen | None:
+    """Wait without a limit, and return the canary if it is in the cluster. Raises AbortedError."""
+    look_at_s, said = -math.inf, ""
+    async for _ in ctx.rounds(math.inf):
+        if (begun_s := ctx.clock.elapsed_s()) >= look_at_s:
+            await ctx.undo_log.add_token(EXCLUDE_NAME, ctx.node.name)
+            if (reason := await _reason_to_wait(ctx)) is None:
+                break
+            look_at_s = begun_s + READING_REST * (ctx.clock.elapsed_s() - begun_s)
+            if reason != said:
+                await ctx.report({"waiting_for": reason})
+                said = reason
+        await ctx.unless_aborted("before the canary was stopped")
+    return next((member for member in await ctx.engine.nodes() if member.name == ctx.node.name), None)
+
+
+async def _reason_to_wait(ctx: StepContext) -> str | None:
+    if (problem := await why_not_stop(ctx)) is not None:
+        return f"the cluster to do without the canary: {problem.message}"
+    return "the end of a snapshot" if await ctx.engine.snapshot_runs() else None
+
+
+def _upgrade(ctx: StepContext) -> str:
+    assert ctx.rejects is not None, "these are the sub-steps of a rejection"
+    return ctx.rejects

@@ -1,0 +1,116 @@
+"""When a canary may return to its old version, and the task that takes it there. Pure.
+
+The old version refuses a data folder that the new one has opened. So the canary returns empty, and must hold nothing
+that the cluster needs. The cluster accepts it only while it has other nodes that are as old.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass, replace
+from datetime import datetime
+
+from shardlift.model import (
+    Cluster,
+    EngineKind,
+    Health,
+    Image,
+    NodePlan,
+    NodeSeen,
+    Plan,
+    ShardCopy,
+    Strategy,
+    Task,
+    TaskKind,
+    TaskStatus,
+)
+from shardlift.planning.roles import eligible
+from shardlift.planning.safety import shard_names
+from shardlift.text.printed import named
+from shardlift.text.readable import counted, some
+
+GO_ON = "approve the canary and finish the upgrade, or restore a snapshot into a new cluster"
+
+
+@dataclass(frozen=True, slots=True)
+class Obstacle:
+    """Why the canary cannot return now. `reason` continues a sentence."""
+
+    reason: str
+    remedy: str
+
+
+@dataclass(frozen=True, slots=True)
+class Surroundings:
+    """What the cluster says of itself. The canary need not be a member: it may have crashed."""
+
+    members: Collection[NodeSeen]
+    shards: Collection[ShardCopy]
+    health: Health
+
+
+def obstacle(cluster: Cluster, canary: str, old: Image, new_version: str, seen: Surroundings) -> Obstacle | None:
+    """Return the first reason against the return of the canary to the image `old`. None if there is none."""
+    others = [member for member in seen.members if member.name != canary]
+    return _newer(others, old, new_version) or _away(cluster, canary, others) or _needed(canary, seen)
+
+
+def _newer(others: Collection[NodeSeen], old: Image, new_version: str) -> Obstacle | None:
+    release = old.engine is EngineKind.OPENSEARCH, old.version
+    if upgraded := [one.name for one in others if one.release > release and str(one.version) == new_version]:
+        return Obstacle(f"{new_version} also runs on {some(upgraded)}, and such a node cannot return", GO_ON)
+    # A new index gets the version of the oldest data node, and no older node can join then.
+    if all(one.release > release for one in others if one.holds_data):
+        return Obstacle(f"no other data node is as old as {old.reference}, so the cluster may refuse it", GO_ON)
+    return None
+
+
+def _away(cluster: Cluster, canary: str, others: Collection[NodeSeen]) -> Obstacle | None:
+    there = {canary, *(member.name for member in others)}
+    away = [node for node in cluster.nodes if node.name not in there]
+    if not away:
+        return None
+    masters = [node.name for node in away if eligible(node, None)]
+    names = masters or [node.name for node in away]
+    kind = "master-eligible node" if masters else "node"
+    who = f"the {kind} {named(names[0])} is" if len(names) == 1 else f"the {kind}s {some(names)} are"
+    return Obstacle(f"{who} not in the cluster", "start what is missing, until GET _cat/nodes lists all nodes")
+
+
+def _needed(canary: str, seen: Surroundings) -> Obstacle | None:
+    if held := shard_names({copy.group for copy in seen.shards if copy.node == canary}):
+        return Obstacle(
+            f"the canary holds {counted(len(held), 'shard copy', 'shard copies')} ({some(held)})",
+            f"if GET _cluster/allocation/explain says that no old node takes them, {GO_ON}",
+        )
+    if seen.health is Health.RED:
+        return Obstacle(
+            "the cluster is red, and a missing primary may be on the disk of the canary",
+            "GET _cluster/allocation/explain says why a primary is missing; bring it back",
+        )
+    return None
+
+
+def rejection_of(upgrade: Task, old_image_id: str, new: Image, now: datetime) -> Task:
+    """Return the task that takes the canary back. The node has begun already, so no gate and no window holds it."""
+    canary = upgrade.plan.canary
+    assert canary is not None, "only a canary is rejected"
+    node = NodePlan(canary.node_id, canary.name, from_version=str(new.version), fresh_data=True)
+    plan = Plan(upgrade.cluster_id, Strategy.DRAIN, old_image_id, ((node,),), undoes=upgrade.id)
+    return Task(
+        id=upgrade.rejection_id,
+        cluster_id=upgrade.cluster_id,
+        project_id=upgrade.project_id,
+        kind=TaskKind.REJECTING,
+        status=TaskStatus.RUNNING,
+        image_id=old_image_id,
+        strategy=plan.strategy,
+        plan=replace(plan, zone_attribute=upgrade.plan.zone_attribute, balancing_max_s=upgrade.plan.balancing_max_s),
+        agency=upgrade.agency,
+        created_at=now,
+        ended_at=None,
+        execute_times=1,
+        revision=1,
+        bytes_moved=0,
+        policy=replace(upgrade.policy, canary=False, gates=None, windows=()),
+    )
