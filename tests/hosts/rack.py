@@ -44,6 +44,7 @@ PROJECT = Path(__file__).parents[2]
 _COMMAND = "python -m tests.hosts.rack"
 BACKUPS = "/srv/backups"
 _DATA = "var/lib/opensearch"  # where `disk` mounts the data disk
+_DISK = "volatile,redirect_dir=on"  # without the latter, nobody could rename a folder of a saved disk
 _BOOT_S = 300
 _END_S = 60
 _COMMAND_S = 600
@@ -223,7 +224,7 @@ class Rack:
         # machine. systemd-nspawn ends with 133 when the host reboots, so start it again.
         run = f"""
             cd {home} && rm -rf work && mkdir -p work root && mkdir -p -m 1777 ../backups
-            mount -t overlay -o lowerdir={":".join(map(str, below))},upperdir=disk,workdir=work,volatile {name} root
+            mount -t overlay -o lowerdir={":".join(map(str, below))},upperdir=disk,workdir=work,{_DISK} {name} root
             if test -f data.img; then mkdir -p root/{_DATA} && mount data.img root/{_DATA}; fi
             while {tools()}/bin/systemd-nspawn --quiet --directory=root --boot --capability=CAP_NET_ADMIN \\
                 --register=no --keep-unit --hostname={name} --network-namespace-path=/run/netns/{name} \\

@@ -104,7 +104,7 @@ return_engine() { # The scripts of the old package must find the old keystore, a
     return_files
     if test "$format" = archive; then return_programs; else return_package && return_files; fi
     systemctl daemon-reload
-    sync # rpm leaves that to us
+    sync -f /etc /var/lib && as_engine sync -f "$home" "$conf" || cannot "bring back the release" "" "$home" # rpm does not sync
     test ! -e "$task/analyzer" || systemctl start --no-block $ANALYZER 2>/dev/null
 }
 

@@ -1,0 +1,70 @@
+"""The documents of a cluster that rolls back: what it has before its upgrade, and what happens to them afterwards."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import httpx
+
+_NDJSON = {"content-type": "application/x-ndjson"}
+_COUNT = 600
+
+
+class Shelves:
+    """Indices with a copy of each shard on each node. `client` knows the address of the cluster, and its login."""
+
+    def __init__(self, client: httpx.Client) -> None:
+        self._client = client
+
+    def call(self, method: str, path: str, body: object = None) -> Any:
+        answer = self._client.request(method, path, json=body)
+        assert answer.is_success, answer.text
+        return answer.json()
+
+    def fill(self) -> None:
+        """Write segments with deleted documents, and some documents that only the translog has."""
+        for index in ("shelf-changed", "shelf-deleted"):
+            self._create(index)
+            self._write(index, range(_COUNT), "first")
+            self.call("POST", f"/{index}/_flush")
+            self._write(index, range(0, _COUNT, 7), "second")
+
+    def change(self) -> None:
+        """Overwrite, add and delete documents, merge all segments away, delete an index, and create one."""
+        self._write("shelf-changed", range(0, 2 * _COUNT, 2), "newer")
+        self.call("POST", "/shelf-changed/_delete_by_query?conflicts=proceed", {"query": {"range": {"at": {"lt": 99}}}})
+        self.call("POST", "/shelf-changed/_refresh")
+        self.call("POST", "/shelf-changed/_forcemerge?max_num_segments=1")
+        self.call("POST", "/shelf-changed/_flush")
+        self.call("DELETE", "/shelf-deleted")
+        self._create("shelf-new")
+        self._write("shelf-new", range(9), "newer")
+
+    def documents(self, indices: str = "shelf-*") -> dict[tuple[str, str], tuple[object, ...]]:
+        """Return each document with its source, version and sequence number. All nodes must have the same."""
+        self.call("GET", "/_cluster/health?wait_for_status=green&wait_for_events=languid&timeout=120s")
+        self.call("POST", f"/{indices}/_refresh")
+        search = {"size": 10_000, "version": True, "seq_no_primary_term": True}
+        found = []
+        for node in self.call("GET", "/_cat/nodes?h=name&format=json"):
+            answer = self.call("POST", f"/{indices}/_search?preference=_only_nodes:{node['name']}", search)
+            assert answer["_shards"]["failed"] == 0, answer["_shards"]
+            hits = answer["hits"]["hits"]
+            found.append({(x["_index"], x["_id"]): (x["_source"], x["_version"], x["_seq_no"]) for x in hits})
+        assert len(found[0]) >= _COUNT
+        assert all(one == found[0] for one in found)
+        return found[0]
+
+    def versions(self) -> set[str]:
+        return {node["version"] for node in self.call("GET", "/_cat/nodes?h=version&format=json")}
+
+    def _create(self, index: str) -> None:
+        replicas = len(self.call("GET", "/_cat/nodes?format=json")) - 1
+        settings = {"number_of_shards": 2, "number_of_replicas": replicas}
+        self.call("PUT", f"/{index}?wait_for_active_shards=all", {"settings": settings})
+
+    def _write(self, index: str, numbers: range, text: str) -> None:
+        lines = (json.dumps(line) for at in numbers for line in ({"index": {"_id": at}}, {"at": at, "text": text}))
+        answer = self._client.post(f"/{index}/_bulk", content="\n".join(lines) + "\n", headers=_NDJSON)
+        assert not answer.raise_for_status().json()["errors"], answer.text[:2000]

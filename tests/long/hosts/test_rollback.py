@@ -1,0 +1,234 @@
+"""Small clusters on real hosts are upgraded with a downtime, written to, and rolled back."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+
+from shardlift.model import SubStep
+from tests.engine.secured import ADMIN
+from tests.engine.shelves import Shelves
+from tests.hosts.archives import TARGET, VERSION, open_archive_books
+from tests.hosts.books import Books
+from tests.hosts.packages import ELASTICSEARCH_PLUGIN, OPENSEARCH_PLUGIN
+from tests.hosts.rack import Rack
+from tests.hosts.small import TARGETS
+from tests.hosts.upgrades import (
+    UPGRADE_S,
+    RevivingServer,
+    add_java_option,
+    add_plugin,
+    adopt,
+    ended,
+    log_in,
+    logs,
+    nothing_left,
+    plugins_of,
+    use_rpm,
+)
+from tests.support.hosts.certificates import trusting
+from tests.support.quick_start import Shardlift, command
+
+SmallBooks = Callable[[str, int], Books]
+ROLLBACK = ("task", "rollback", "books", "--yes")
+# Package, hold, programs, plugins, configuration, keystore, environment and unit.
+_RELEASE = """sudo sh -c '
+dpkg-query -W -f "\\${Status} \\${Version}\\n" ENGINE; rpm -q ENGINE; readlink /opt/ENGINE
+find /opt/ /etc/ENGINE /usr/share/ENGINE ! -path "*/logs/*" -printf "%p %y\\n" | sort
+find /etc/ENGINE /etc/default/ENGINE /etc/sysconfig/ENGINE /usr/lib/systemd/system/ENGINE.service -type f \
+    -exec sha256sum {} + | sort' 2>/dev/null"""
+_INSTALLS_OLD = """sudo timeout 600 sh -c '
+until ls /var/lib/shardlift-kept/*/*.returning && pgrep -x dpkg; do sleep 0.05; done; sleep 0.3' 2>/dev/null"""
+
+
+class Way:
+    """A cluster with documents and a snapshot, and all that it had then."""
+
+    def __init__(self, books: Books, home: Path, shelves: Shelves, *, repository: bool) -> None:
+        self.books, self.home, self.shelves, self._repository = books, home, shelves, repository
+        self.target = TARGETS[books.engine]
+        shelves.fill()
+        if repository:
+            shelves.call("PUT", "/_snapshot/r", {"type": "fs", "settings": {"location": "r"}})
+            self._snapshot("before")
+        self._documents, self._releases = shelves.documents(), self._release()
+
+    @property
+    def upgrade(self) -> tuple[str, ...]:
+        return "upgrade", "books", "--to", self.target, "--downtime", "--no-rehearse"
+
+    def watch(self, *words: str, code: int = 0) -> str:
+        """Run a command to the end of its task, and return all that it has printed."""
+        with tempfile.TemporaryDirectory() as folder:
+            output = Path(folder) / "output"
+            found = Shardlift(self.home, *words, output=output).wait(UPGRADE_S)
+            print(said := output.read_text())
+        assert found == code, logs(self.books)
+        return " ".join(said.split())
+
+    def use_new_version(self) -> None:
+        assert self.shelves.versions() == {self.target.partition(":")[2]}
+        assert self.shelves.documents() == self._documents
+        self.shelves.change()
+        assert self.shelves.documents() != self._documents
+        if self._repository:
+            self._snapshot("newer")
+
+    def assert_as_before(self) -> None:
+        shelves = self.shelves
+        assert (shelves.versions(), shelves.documents()) == ({self.books.version}, self._documents)
+        assert not any(shelves.call("GET", "/_cluster/settings").values())
+        assert self._release() == self._releases
+        asyncio.run(nothing_left(self.books.rack, self.books.hosts))
+        self.assert_no_tree()
+        if self._repository:
+            self._snapshot("again")
+            shelves.call("DELETE", "/_snapshot/r/again")
+            renamed = {"indices": "shelf-deleted", "rename_pattern": "shelf", "rename_replacement": "restored"}
+            shelves.call("POST", "/_snapshot/r/before/_restore?wait_for_completion=true", renamed)
+            restored = {("shelf-deleted", at): one for (_, at), one in shelves.documents("restored-*").items()}
+            assert restored == {key: one for key, one in self._documents.items() if key[0] == "shelf-deleted"}
+            shelves.call("DELETE", "/restored-deleted")
+
+    def assert_no_tree(self) -> None:
+        for name in self.books.hosts:
+            assert "shardlift" not in self.books.rack.run(name, f"sudo ls -A /var/lib/{self.books.engine}")
+
+    def _release(self) -> list[list[str]]:
+        script = _RELEASE.replace("ENGINE", self.books.engine)
+        return [self.books.rack.run(name, script).splitlines() for name in self.books.hosts]
+
+    def _snapshot(self, name: str) -> None:
+        made = self.shelves.call("PUT", f"/_snapshot/r/{name}?wait_for_completion=true", {"indices": "shelf-*"})
+        assert made["snapshot"]["state"] == "SUCCESS", made
+
+
+@contextmanager
+def way_of(books: Books, home: Path, *, repository: bool = True) -> Iterator[Way]:
+    with httpx.Client(base_url=books.url, auth=ADMIN, verify=trusting(books.ca), timeout=150) as client:
+        yield Way(books, home, Shelves(client), repository=repository)
+
+
+def tasks(home: Path) -> list[dict[str, Any]]:
+    found: list[dict[str, Any]] = json.loads(command(home, "task", "list", "books", "--json"))["tasks"]
+    return found
+
+
+def test_two_nodes_of_opensearch_while_the_server_dies_after_each_sub_step(
+    small_books: SmallBooks, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One host holds its package, and the other has no source: Shardlift sends both releases."""
+    books, points = small_books("opensearch", 2), fast_home / "crashes.json"
+    books.rack.run("h1", "sudo apt-mark hold opensearch")
+    books.rack.run("h2", "sudo rm /etc/apt/sources.list.d/local.list && sudo apt-get update && sudo apt-get clean")
+    add_java_option(books)
+    points.write_text("[]")
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine stops processes for seconds
+    server = RevivingServer(fast_home, points)
+
+    def despite_kills(*words: str) -> None:
+        points.write_text(json.dumps([["acted", books.hosts[step % 2], step] for step in SubStep]))
+        task = asyncio.run(ended(fast_home, server, json.loads(command(fast_home, *words, "--json"))["task_id"]))
+        assert task["status"] == "SUCCESS", f"{task['fail_message']}\n{logs(books)}"
+        assert json.loads(points.read_text()) == []
+
+    with way_of(books, fast_home) as way:
+        server.start()
+        try:
+            command(fast_home, "image", "add", str(books.rack.home / "share/repo/opensearch_3.4.0_amd64.deb"))
+            assert "no package source of this host has opensearch 2.19.4" in way.watch(*way.upgrade, code=3)
+            command(fast_home, "image", "add", str(books.rack.home / "share/repo/opensearch_2.19.4_amd64.deb"))
+            despite_kills(*way.upgrade)
+            way.use_new_version()
+            books.rack.run("h1", "sudo rm /etc/apt/sources.list.d/local.list")  # the return needs no source
+            despite_kills(*ROLLBACK)
+            way.assert_as_before()
+            assert "it has rolled back already" in way.watch(*ROLLBACK, code=3)
+        finally:
+            server.kill()
+
+
+def test_one_node_of_opensearch_from_rpm_rolls_back_and_then_stays(small_books: SmallBooks, fast_home: Path) -> None:
+    books = small_books("opensearch", 1)
+    add_plugin(books, OPENSEARCH_PLUGIN)
+    use_rpm(books)
+    command(fast_home, "image", "add", str(books.rack.home / f"share/plugins/{OPENSEARCH_PLUGIN}-3.4.0.0.zip"))
+    with way_of(books, fast_home) as way:
+        way.watch(*way.upgrade, "--watch")
+        way.use_new_version()
+        books.rack.run("h1", "echo FOR_THE_NEW_VERSION=1 | sudo tee -a /etc/sysconfig/opensearch")
+        way.watch(*ROLLBACK, "--watch")
+        way.assert_as_before()
+        assert plugins_of(books, OPENSEARCH_PLUGIN) == ["2.19.4.0"]
+
+        way.watch(*way.upgrade, "--watch")
+        way.shelves.change()
+        newer = way.shelves.documents()
+        way.watch("task", "finalize", "books")
+        asyncio.run(nothing_left(books.rack, books.hosts))
+        way.assert_no_tree()
+        assert "has freed them" in way.watch(*ROLLBACK, code=3)
+        assert (way.shelves.versions(), way.shelves.documents()) == ({"3.4.0"}, newer)
+
+
+def test_one_node_of_elasticsearch_returns_by_itself_and_then_on_request(
+    small_books: SmallBooks, fast_home: Path
+) -> None:
+    """Elasticsearch 8 moves the data up, and only then refuses the mapping. 7.17 would not start on that folder."""
+    books = small_books("elasticsearch", 1)
+    mapping = {"properties": {"sent": {"type": "date", "format": "week_year"}}}
+    books.call("PUT", "/inbox", {"settings": {"number_of_replicas": 0}, "mappings": mapping}).raise_for_status()
+    with way_of(books, fast_home) as way:
+        assert "week_year" in way.watch(*way.upgrade, "--watch", code=1)
+        assert [one["status"] for one in tasks(fast_home)] == ["SUCCESS", "FAILED"]
+        way.assert_as_before()
+
+        way.shelves.call("DELETE", "/inbox")
+        way.watch(*way.upgrade, "--watch")
+        way.use_new_version()
+        way.watch(*ROLLBACK, "--watch")
+        way.assert_as_before()
+
+
+def test_two_nodes_of_elasticsearch_while_a_host_dies_in_the_rollback(
+    small_books: SmallBooks, fast_home: Path, tmp_path: Path
+) -> None:
+    """The power fails while the host installs the old package."""
+    books = small_books("elasticsearch", 2)
+    with way_of(books, fast_home) as way:
+        way.watch(*way.upgrade, "--watch")
+        way.use_new_version()
+        rollback = Shardlift(fast_home, *ROLLBACK, "--watch", output=tmp_path / "output")
+        try:
+            books.rack.run("h2", _INSTALLS_OLD)
+            books.rack.kill("h2")
+            assert [*(books.rack.home / "h2/disk/var/lib/shardlift-kept").glob("*/*.returning")]
+            books.rack.boot("h2")
+            assert rollback.wait(UPGRADE_S) == 0, (tmp_path / "output").read_text() + logs(books)
+        finally:
+            rollback.kill()
+        assert "ConditionPathExists" in books.rack.run("h2", "sudo journalctl -b --no-pager -u elasticsearch")
+        way.assert_as_before()
+
+
+def test_archives_get_their_link_back(rack: Rack, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    books = open_archive_books(rack)
+    log_in(books, monkeypatch)
+    adopt(books, fast_home)
+    for file in (f"elasticsearch-{TARGET}.tar", f"{ELASTICSEARCH_PLUGIN}-{TARGET}.zip"):
+        command(fast_home, "image", "add", str(rack.home / "share/archives" / file))
+    with way_of(books, fast_home, repository=False) as way:
+        way.target = f"elasticsearch:{TARGET}"
+        way.watch(*way.upgrade, "--watch")
+        way.use_new_version()
+        way.watch(*ROLLBACK, "--watch")
+        way.assert_as_before()
+        assert plugins_of(books, ELASTICSEARCH_PLUGIN) == [VERSION] * len(books.hosts)
