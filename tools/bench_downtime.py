@@ -1,0 +1,110 @@
+"""Upgrade one node on a real host with a plain script and with `--downtime`, and compare what a client sees.
+
+The client writes and searches ten times a second. The downtime is its longest pause between two successes.
+Both ways take turns, and medians count. The hosts are those of `make test-hosts`, and this needs root as well.
+"""
+
+from __future__ import annotations
+
+import argparse
+import ssl
+import subprocess
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import Callable
+from itertools import pairwise
+from pathlib import Path
+from statistics import median
+
+import httpx
+from bench_hosts import TARGET, by_shardlift, profile
+from tests.engine.secured import ADMIN
+from tests.hosts.books import Books
+from tests.hosts.rack import temporary_rack
+from tests.hosts.small import open_small_books
+
+_PAUSE_S = 0.1
+_LIMIT_S = 900
+_BATCH = 5000
+# It keeps nothing, and checks nothing. With the old jvm.options, the new version would not start.
+_SCRIPT = f"""
+set -e
+sudo apt-get -qq update
+sudo apt-get -qqy --download-only install opensearch={TARGET}
+sudo systemctl stop opensearch
+sudo rm /etc/opensearch/jvm.options
+sudo DEBIAN_FRONTEND=noninteractive apt-get -qqy -o Dpkg::Options::=--force-confold \\
+    -o Dpkg::Options::=--force-confmiss install opensearch={TARGET}
+sudo systemctl start opensearch
+"""
+
+
+def by_script(books: Books, _folder: Path) -> list[str]:
+    return ["ssh", "-F", f"{books.rack.home}/ssh_config", books.hosts[0], _SCRIPT]
+
+
+def with_downtime(books: Books, folder: Path) -> list[str]:
+    return by_shardlift(books, folder, "--downtime", "--no-rehearse")
+
+
+def fill(client: httpx.Client, documents: int) -> None:
+    client.put("/library", json={"settings": {"number_of_shards": 3, "number_of_replicas": 0}}).raise_for_status()
+    for first in range(0, documents, _BATCH):
+        lines = "".join(f'{{"index":{{}}}}\n{{"text":"book {at}"}}\n' for at in range(first, first + _BATCH))
+        client.post("/library/_bulk", content=lines, headers={"content-type": "application/x-ndjson"})
+    client.post("/library/_flush").raise_for_status()
+
+
+def serves(client: httpx.Client) -> bool:
+    try:
+        found = client.get("/library/_search?size=1&allow_partial_search_results=false")
+        return found.is_success and client.post("/library/_doc", json={"text": "probe"}).is_success
+    except httpx.HTTPError:
+        return False
+
+
+def measure(books: Books, prepare: Callable[[Books, Path], list[str]], documents: int) -> dict[str, float]:
+    """Return the seconds of the downtime, and those of Shardlift's sub-steps."""
+    tls = ssl.create_default_context(cafile=books.ca)
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        httpx.Client(base_url=books.url, auth=ADMIN, verify=tls, timeout=120) as client,
+    ):
+        fill(client, documents)
+        command, log, served_s = prepare(books, Path(folder)), Path(folder) / "log", list[float]()
+        begun_s = time.monotonic()
+        with log.open("wb") as out, subprocess.Popen(command, stdout=out, stderr=out) as process:
+            while True:
+                code = process.poll()
+                if code or time.monotonic() > begun_s + _LIMIT_S:
+                    process.kill()
+                    raise SystemExit(f"the upgrade has failed: {log.read_text()[-3000:]}")
+                if serves(client):
+                    served_s.append(time.monotonic())
+                    if code == 0:
+                        break
+                time.sleep(_PAUSE_S)
+        if client.get("/").json()["version"]["number"] != TARGET:
+            raise SystemExit(f"the node does not run {TARGET}")
+        parts_s = {} if prepare is by_script else profile(time.monotonic() - begun_s)
+        return {"downtime": max(after - before for before, after in pairwise(served_s)), **parts_s}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--documents", type=int, default=20_000)
+    parser.add_argument("--rounds", type=int, default=3)
+    given = parser.parse_args()
+    found: dict[str, list[float]] = defaultdict(list)
+    with temporary_rack(1) as rack:
+        for way in (by_script, with_downtime) * given.rounds:
+            for part, took_s in measure(open_small_books(rack, "opensearch", 1), way, given.documents).items():
+                found[f"{way.__name__}: {part}"].append(took_s)
+    for name, runs in found.items():
+        print(f"{name:<50} {median(runs):6.1f} s   ({', '.join(f'{one:.1f}' for one in runs)})")
+    print(f"ratio: {median(found['with_downtime: downtime']) / median(found['by_script: downtime']):.2f}")
+
+
+if __name__ == "__main__":
+    main()
