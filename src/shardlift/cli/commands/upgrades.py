@@ -227,6 +227,8 @@ def upgrade(
     """Run all checks, then upgrade all nodes of a cluster.
 
     If one upgrade is not enough, or with --via, this shows an upgrade path of several hops and asks before it starts.
+
+    With --downtime, all nodes stop together, and `task rollback` can return them until `task finalize`.
     """
     session, client = session_of(context), client_of(context)
     if to is None:

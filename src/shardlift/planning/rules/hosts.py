@@ -63,8 +63,7 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
                 reason=f"{release_name(f'{engine}:{version}')} cannot go to {release_name(rule_input.image.reference)} "
                 f"in one {'upgrade' if rule_input.downtime else 'rolling upgrade'}",
                 evidence=reason,
-                remedy="choose a newer version (`shardlift image list`); to go back, restore an earlier snapshot "
-                "into a new cluster"
+                remedy=f"choose a newer version (`shardlift image list`); to go back, {_way_back(rule_input)}"
                 if back
                 else "run `shardlift upgrade CLUSTER --to IMAGE`, which finds an upgrade path with several hops; "
                 "or choose another target (`shardlift image list`)",
@@ -87,6 +86,13 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
             evidence=f"OpenSearch cannot read the licence in the cluster state; nodes with X-Pack: {some(licensed)}",
             remedy="create a new OpenSearch cluster, and restore a snapshot there, or reindex from the old one",
         )
+
+
+def _way_back(rule_input: RuleInput) -> str:
+    cluster = rule_input.cluster
+    if cluster.kept is None:
+        return "restore an earlier snapshot into a new cluster"
+    return f"run `{command('shardlift task rollback {}', cluster.name)}`, which deletes all writes since the upgrade"
 
 
 def _third_version(rule_input: RuleInput, running: set[Version]) -> Iterator[Finding]:
