@@ -115,6 +115,17 @@ async def test_a_check_describes_each_hop_and_changes_nothing(lab: Lab) -> None:
         await newest(lab)
 
 
+@pytest.mark.lab(images=ALL, runs=ES_68, nodes=2)
+async def test_with_a_downtime_each_hop_waits_until_the_last_one_is_finalized(lab: Lab) -> None:
+    await begin(lab, ALL_HOPS[:1], image=OS_1.reference, policy=Policy(downtime=True))
+    waits = await run(lab, Lab.drive)
+    assert (waits.begun, f"task finalize {lab.cluster.name}" in str(waits.waiting_for)) == (1, True)
+    await lab.service.way_back.finalize(await lab.service.task(str(waits.task_id)))
+    await lab.advance()
+    second = await lab.service.task(str((await newest(lab)).task_id))
+    assert (second.image_id, second.plan.keeps) == (OS_1.id, ES_710.id)
+
+
 async def test_an_impossible_later_hop_blocks_the_first(lab: Lab) -> None:
     driver = lab.service.backend.driver("sim")
 

@@ -252,6 +252,9 @@ def path_summary(
     retry = Action(ActionKind.RESUME_PATH, "Try again", resume, main=True, cluster_id=cluster.id)
     summary = Summary(State.NEEDS_OPERATOR, "", actions=(retry,), facts=facts)
     assert waits is not None, "it is blocked"
+    if path.begun and cluster.kept is not None:
+        said = text("{} waits for {}: it goes on to {} once this step is finalized", cluster.name, you, there)
+        return replace(summary, sentence=said, detail=f"{so_far}A rollback ends the whole upgrade path.", actions=())
     findings = waits.evidence.get("findings")
     found = findings if isinstance(findings, list) else []
     if too_old(standing) and not path.reindex:

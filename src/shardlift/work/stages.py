@@ -112,6 +112,9 @@ async def next_hop(ctx: JobContext, job: Job) -> Wait | None:
     """
     if (image := ctx.next_image(job)) is None:
         return None
+    if job.task_ids and ctx.cluster.kept is not None:
+        finalize = command("shardlift task finalize {}", ctx.cluster.name)
+        return ctx.blocked(image, f"an operator to finalize hop {len(job.task_ids)}: `{finalize}`", AGAIN_S)
     said: Wait | None = None
 
     async def tick() -> None:

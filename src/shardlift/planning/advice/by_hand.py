@@ -16,6 +16,7 @@ _FILES = {
     EngineKind.ELASTICSEARCH: "https://artifacts.elastic.co/downloads/elasticsearch-plugins/{0}/{0}-{1}.zip",
     EngineKind.OPENSEARCH: "https://artifacts.opensearch.org/releases/plugins/{0}/{1}/{0}-{1}.zip",
 }
+_ZYPPER = ". If the host has zypper, do the same with it: download, stop, install, start"
 _TOGETHER = "All nodes must stop before any starts, the master-eligible ones last"
 _BUNDLED = re.compile(r"opensearch-.*|query-insights")  # the package replaces these itself
 # What each major version of OpenSearch wants otherwise in its jvm.options, as a pattern for grep and sed.
@@ -50,7 +51,7 @@ def downtime_instruction(node: NodeSeen | None, image: Image) -> str:
     source = f"first add {needed} unless the host has it; then " if (needed := new_source(node, image)) else ""
     return (
         f"{source}run `{download}`, and download on all other hosts, too. Then run `{stop}`. {_TOGETHER}. "
-        f"Then run `{commands}`"
+        f"Then run `{commands}`{_ZYPPER if node.installed_as == 'rpm' else ''}"
     )
 
 
@@ -66,14 +67,14 @@ def saved_files(engine: EngineKind, new: Version) -> tuple[str, tuple[str, ...]]
     return f"/var/cache/{engine}-before-{new}", ("jvm.options", "log4j2.properties", f"{engine}.keystore")
 
 
-def instruction(node: NodeSeen | None, image: Image, *, canary: bool = False) -> str:
-    """Return what to do on the host, as the rest of a sentence such as `on data-3, ...`."""
+def instruction(node: NodeSeen | None, image: Image, *, canary: bool = False, stopped: bool = False) -> str:
+    """Return what to do on the host, as the rest of a sentence such as `on data-3, ...`. `stopped`: the node is."""
     if canary and (node is None or not has_line(node, image)):
         return f"first copy the configuration folder, which a rejection would need; then {_what(node, image)}"
-    return _what(node, image, canary=canary)
+    return _what(node, image, canary=canary, stopped=stopped)
 
 
-def _what(node: NodeSeen | None, image: Image, *, canary: bool = False) -> str:
+def _what(node: NodeSeen | None, image: Image, *, canary: bool = False, stopped: bool = False) -> str:
     if node is None:  # nobody knows any more where it came from
         return (
             f"upgrade the node's own package, archive or container so that it runs {image.reference}, with the same "
@@ -81,8 +82,7 @@ def _what(node: NodeSeen | None, image: Image, *, canary: bool = False) -> str:
         )
     if (commands := upgrade_commands(node, image, canary=canary)) is not None:
         source = f"first add {needed} unless the host has it; then " if (needed := new_source(node, image)) else ""
-        zypper = ". If the host has zypper, do the same with it: download, stop, install, start"
-        return f"{source}run `{commands}`{zypper if node.installed_as == 'rpm' else ''}"
+        return f"{source}run `{commands}`{_ZYPPER if node.installed_as == 'rpm' else ''}"
     if other := _of_another_package(node, image):
         return other
     if node.engine is not image.engine:
@@ -94,10 +94,9 @@ def _what(node: NodeSeen | None, image: Image, *, canary: bool = False) -> str:
     if node.installed_as == "docker":
         return f"replace the container by one of {image.reference}, with the same settings and volumes"
     plugins = ", its plugins for the same release," if _unusual(node) else ""
-    return (
-        f"download {image.reference}{plugins} and only then stop {image.engine}; install all with the same "
-        "configuration and data folder, and start it"
-    )
+    before = "" if stopped else f"download {image.reference}{plugins} and only then stop {image.engine}; "
+    what = image.reference if stopped else "all"
+    return f"{before}install {what} with the same configuration and data folder, and start it"
 
 
 def _of_another_package(node: NodeSeen, image: Image) -> str:

@@ -100,7 +100,7 @@ def _with_downtime(rule_input: RuleInput, plan: Plan) -> Iterator[Action]:
         yield Action(name, name, stop, "its process has ended", in_words=name not in before)
     for name, line in reversed(lines.items()):
         until = f"GET _cat/nodes?h=name,version shows all nodes with {image.version}" * (name == plan.nodes[0].name)
-        yield Action(name, name, line or instruction(members[name], image), until, in_words=not line)
+        yield Action(name, name, line or instruction(members[name], image, stopped=True), until, in_words=not line)
     was = rule_input.seen.settings.persistent.get(ALLOCATION_ENABLE)
     yield Action("", "cluster", put_settings("persistent", ALLOCATION_ENABLE, was), "GET _cluster/health is not red")
     yield from _upgrade_modes(rule_input, "", on=False)

@@ -13,7 +13,9 @@ from shardlift.execution.kept_files import free_kept_files
 from shardlift.hosts.at_once import on_each
 from shardlift.hosts.protocol import Keeper, able
 from shardlift.model import Cluster, Health, Kept, SubStep, Task, TaskKind, TaskStatus
+from shardlift.model.job import JobKind
 from shardlift.model.task import NEW_IMAGE
+from shardlift.store.jobs import JobStore
 from shardlift.store.leases import Held, despite_late_renewals
 from shardlift.store.store import Store, require_free
 from shardlift.store.way_back import WayBackJournal, add_way_back
@@ -87,7 +89,10 @@ class WayBack:
                 await journal.give_up_kept(idle=True)
                 return await free_kept_files(journal, self._backend.hosts(cluster), cluster)
 
-        return Finalized(kept, await despite_late_renewals(attempt))
+        left, jobs = await despite_late_renewals(attempt), JobStore(self._store.database)
+        for path in await jobs.active(JobKind.UPGRADE, cluster.id):  # its next hop has waited for this
+            await jobs.resume(path.id)
+        return Finalized(kept, left)
 
     async def _needs_files(self, cluster: Cluster) -> str | None:
         try:
