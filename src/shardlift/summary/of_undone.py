@@ -34,7 +34,7 @@ def undone_summary(
         see = command("shardlift task show {}", back.id)
         state, steps = State.TROUBLE, (Step(f"See why the {NOUNS[back.kind]} has not succeeded", command=see),)
     summary = Summary(state, text("{}: {}", standing.cluster.name, said), detail, (), (version(standing),), steps)
-    if row is None:
+    if row is None or back.kind is TaskKind.REJECTING:  # its sub-step has only ended with the rejection
         return summary
     cause = text("{} {}: {}", named(row.node), what_failed(row), message(sentence(cause_of(row))))
     return replace(summary, detail=joined((cause, detail)), log=around_cause(row), cause=whole_cause(row))

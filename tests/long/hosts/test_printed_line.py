@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from shardlift.model import PluginSeen
+from dataclasses import replace
+
+from shardlift.model import PluginSeen, Version
 from shardlift.planning.advice.by_hand import before_downtime, upgrade_commands
+from shardlift.planning.advice.by_hand_back import rejection_instruction
 from tests.hosts.packages import fakes
 from tests.hosts.rack import Rack
 from tests.support.clusters.observations import member
@@ -19,6 +22,8 @@ sudo sed -i 's/^-Xm\(.\).*/-Xm\1300m/' /etc/opensearch/jvm.options
 sudo apt-mark hold opensearch
 sudo systemctl enable -q --now opensearch
 """
+BOOTSTRAP = "echo 'cluster.initial_cluster_manager_nodes: [h1]' | sudo tee -a /etc/opensearch/opensearch.yml"
+FILES = "sudo sh -c 'cd /etc/opensearch && sha256sum jvm.options log4j2.properties opensearch.keystore'"
 STARTS = "sudo journalctl -u opensearch | grep -c 'Started opensearch'; systemctl is-active opensearch"
 
 
@@ -51,3 +56,27 @@ def test_the_lines_of_a_downtime_download_then_stop_and_only_then_start(rack: Ra
         rack.run("h1", str(line))
         states.append(rack.run("h1", state).split())
     assert states == [["1", "active", "2.19.4"], ["1", "inactive", "2.19.4"], ["2", "active", "3.4.0"]]
+
+
+def test_the_printed_line_takes_a_canary_back_once_it_has_no_initial_masters(rack: Rack) -> None:
+    rack.renew("h1")
+    rack.boot("h1")
+    rack.run("h1", INSTALL.replace("FAKES", fakes().name))
+    rack.run("h1", "timeout 60 sudo sh -c 'until test -e /etc/opensearch/*.keystore; do sleep 0.1; done'")
+    rack.run("h1", BOOTSTRAP)
+    before = rack.run("h1", FILES)
+    rack.run("h1", str(upgrade_commands(member("data-1", installed_as="deb"), make_image("3.4.0"), canary=True)))
+    rack.run("h1", "sudo -u opensearch touch /var/lib/opensearch/new")
+    rack.run("h1", "echo newer | sudo tee -a /etc/opensearch/opensearch.keystore")
+    canary = replace(member("data-1", installed_as="deb"), version=Version(3, 4, 0))
+    line = rejection_instruction(canary, make_image("2.19.4"), "/var/lib/opensearch").split("`")[1]
+    assert "remove this setting first" in rack.run("h1", f"{line} 2>&1 || true")
+    assert rack.run("h1", STARTS).split() == ["2", "active"]
+    rack.run("h1", "sudo sed -i /initial_/d /etc/opensearch/opensearch.yml")
+    rack.run("h1", line)
+    assert rack.run("h1", STARTS).split() == ["3", "active"]
+    held = rack.run("h1", "apt-mark showhold; dpkg-query -Wf '${Version}' opensearch")
+    assert (held.split(), rack.run("h1", FILES)) == (["opensearch", "2.19.4"], before)
+    assert rack.run("h1", "sudo find /var/lib/opensearch -name new").startswith("/var/lib/opensearch/.rejected-")
+    assert "No such file" in rack.run("h1", f"{line} 2>&1 || true"), "pasted again, it leaves the node alone"
+    assert rack.run("h1", STARTS).split() == ["3", "active"]
