@@ -37,6 +37,7 @@ VERBS = {
     "tidy": [KEY],
     "backup": [KEY, UNIT],
     "revert": [KEY, UNIT],
+    "revertible": [KEY, UNIT],
     "finish": [KEY, UNIT],
     "receive": [PACKAGE, VERSION, "tar", "0"],
     "received": [PACKAGE, VERSION, "repository-s3", "0" * 64],

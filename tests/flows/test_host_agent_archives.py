@@ -72,3 +72,11 @@ def test_the_file_of_the_node_is_not_that_of_the_release(host: AgentShell) -> No
     look = f"{HERE} describe_folders() {{ :; }}; name=elasticsearch.yml; version="
     assert host.run(f"{look}{NEW}; packaged_file") == "example: 1\n"
     assert "this host has no elasticsearch.yml of" in host.run(f"{look}{OLD}; packaged_file")
+
+
+def test_a_return_needs_the_backup_and_the_old_programs(host: AgentShell) -> None:
+    ask = f"{HERE} describe() {{ :; }}; revertible"
+    assert switch(host, NEW) == ""
+    assert "the backup that the upgrade has made of es.service is gone" in host.run(ask)
+    assert host.run(f"{HERE} : >$task/$unit/config.tar; {ask}") == ""
+    assert f"does not have the programs of elasticsearch {OLD}" in host.run(f"{HERE} rm -r $home/$PREVIOUS; {ask}")

@@ -437,3 +437,27 @@ def test_a_repeated_step_completes_the_work_after_a_crash_at_any_point(host: Fak
     else:
         raise AssertionError("more than 500 points of change")
     assert point > (2 if STEPS[index] is _discard else 3)  # it has two changes: the script and the data go
+
+
+async def test_a_rejected_canary_gets_its_old_files_and_an_empty_disk(host: FakeHost) -> None:
+    """Files that no upgrade changes stay as people have left them, such as a renewed certificate."""
+    await host.create()
+    await edit(host)
+    config, driver = host.root / "config", host.driver
+    with pytest.raises(DriverError, match="the backup that the upgrade has made of n1 is gone"):
+        await driver.prepare_return(host.node, host.source, upgrade=KEY)
+    before = {name: text for name, text in host.tree().items() if name.startswith(("config/", "engine"))}
+    with (config / "opensearch.yml").open("a") as yml:
+        yml.write("cluster.initial_master_nodes: [n1]\n")
+    await driver.backup(host.node, key=KEY)
+    await driver.switch(host.node, host.target, key=KEY, fresh_data=False)
+    await driver.restore(host.node, host.target, key=KEY)
+    (config / "opensearch.keystore").write_text("in a newer format")
+    (config / "node.pem").write_text("renewed")
+    await driver.prepare_return(host.node, host.source, upgrade=KEY)
+    await driver.backup(host.node, key="rejection")
+    for _ in range(2):
+        await driver.take_back(host.node, host.source, key="rejection", upgrade=KEY)
+    after = {name: text for name, text in host.tree().items() if name.startswith(("config/", "engine"))}
+    assert after == before | {"config/node.pem": "renewed"}
+    assert [path.parent.name for path in host.root.glob("data*/*")] == ["data.rejection"]

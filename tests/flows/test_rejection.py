@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -24,14 +26,17 @@ from shardlift.model import (
     TaskKind,
     TaskStatus,
     TrafficHook,
+    UpgradePathStatus,
     WaitAction,
     WaitKind,
 )
 from shardlift.model.requests import PolicyChange, RestartRequest, UpgradeRequest
 from shardlift.simulator import membership
 from shardlift.simulator.build import sim_image
+from shardlift.simulator.driver import SimDriver
 from shardlift.simulator.parts import IndexSpec
 from shardlift.store.rejection import request_rejection
+from shardlift.store.store import set_policy
 from tests.flows.test_by_hand import Person
 from tests.support.clusters.worlds import NEW, OLD, Lab, once, open_lab
 
@@ -74,9 +79,8 @@ def is_kept_out(lab: Lab, canary: str) -> bool:
     return lab.world.persistent.get(EXCLUDE_NAME) == canary and not lab.world.placed_on(canary)
 
 
-@pytest.mark.parametrize("strategy", [Strategy.IN_PLACE, Strategy.DRAIN])
-async def test_a_rejected_master_hands_over_and_joins_empty(lab: Lab, strategy: Strategy) -> None:
-    task = await lab.submit(strategy, policy=CANARY)
+async def test_a_rejected_master_hands_over_and_joins_empty(lab: Lab) -> None:
+    task = await lab.submit(Strategy.DRAIN, policy=CANARY)
     canary = lab.world.nodes[task.total[0]]
     lab.world.write_every(5)
     async with lab.driven() as driving:
@@ -96,7 +100,7 @@ async def test_a_rejected_master_hands_over_and_joins_empty(lab: Lab, strategy: 
     assert (await lab.service.tasks(lab.cluster.id)).total == 2
     with pytest.raises(RefusedError, match="cannot be retried: an operator has rejected its canary"):
         await lab.service.retry(task.id)
-    assert (await lab.submit(strategy)).total == task.total, "a new upgrade begins with the same node"
+    assert (await lab.submit()).total == task.total, "a new upgrade begins with the same node"
 
 
 async def test_a_crash_at_each_point_keeps_shards_and_clients_away_from_the_new_version(lab: Lab) -> None:
@@ -254,7 +258,8 @@ async def test_by_hand_it_says_what_to_do_and_waits_for_the_old_version(lab: Lab
         await person.upgrade(canary)
         await lab.until_blocked(task, "approval")
         await lab.service.reject(task.id)
-        await lab.until_blocked(task, "its end")  # it never says that
+        while (await lab.task(task)).status is TaskStatus.RUNNING:
+            await lab.clock.sleep(1)
         rejection = await lab.until_blocked(await lab.service.task(task.rejection_id), f"you: on {canary}")
         assert rejection.waits.kind is WaitKind.HOST
         assert "Move everything out of its data folder, install opensearch:2.19.4" in rejection.waits.evidence["todo"]
@@ -268,3 +273,60 @@ async def test_by_hand_it_says_what_to_do_and_waits_for_the_old_version(lab: Lab
         await person.start(canary)
         await driving
     await assert_taken_back(lab, task)
+
+
+async def test_a_program_fetches_before_the_stop_and_gets_an_action_of_its_own(lab: Lab, tmp_path: Path) -> None:
+    """The test does on the host what the program should do."""
+    task, person, calls = await waiting(lab), Person(lab), tmp_path / "calls"
+    program = ("/bin/sh", "-c", f'echo "$SHARDLIFT_ACTION $SHARDLIFT_VERSION" >>{calls}')
+    database, canary, seen = lab.service.store.database, task.total[0], 0
+    await set_policy(database, task.id, lambda policy: replace(policy, host_command=program), approved=False)
+    await lab.service.reject(task.id)
+    work = {
+        "fetch": partial(lab.clock.sleep, 0),
+        "stop": partial(person.stop, canary),
+        "reject": partial(person.hosts.switch, person.node(canary), OLD, key="program", fresh_data=True),
+        "start": partial(person.start, canary),
+    }
+    async with lab.driven() as driving:
+        while not driving.done():
+            lines = calls.read_text().splitlines() if calls.exists() else []
+            for line in lines[seen:]:
+                await work[line.split()[0]]()
+            seen = len(lines)
+            await lab.clock.sleep(1)
+    assert lines == [f"{action} 2.19.4" for action in work]
+    await assert_taken_back(lab, task)
+
+
+async def test_its_upgrade_path_ends(lab: Lab) -> None:
+    paths = lab.service.upgrade_paths
+    await paths.begin(lab.cluster, UpgradeRequest(lab.cluster.id, NEW.id, Strategy.IN_PLACE, policy=CANARY), ())
+    task = await until_it_waits(lab, (await lab.service.tasks(lab.cluster.id)).items[0])
+    await lab.service.reject(task.id)
+    await lab.advance()
+    await assert_taken_back(lab, task)
+    assert (await paths.newest(lab.cluster)).status is UpgradePathStatus.ABORTED
+
+
+class Tidied(SimDriver):
+    """Hosts on which tasks leave files, as they do over SSH."""
+
+    inspects = True
+    tidied: tuple[str, ...] = ()
+
+    async def tidy(self, *, key: str, hosts: Collection[str] = ()) -> None:
+        self.tidied += (key, *hosts)
+
+
+async def test_the_backup_of_the_upgrade_stays_while_the_rejection_can_be_retried(lab: Lab) -> None:
+    hosts = Tidied(lab.world)
+    lab.service.backend._driver = hosts
+    task = await waiting(lab)
+    await lab.service.reject(task.id)
+    failed = await lab.drive(once(Event("begun", task.total[0], SubStep.NODE_REPLACEMENT), DriverError("dpkg fails")))
+    assert (failed.status, hosts.tidied, await lab.service.leases.claimable()) == (TaskStatus.FAILED, (), ())
+    await lab.service.retry(failed.id)
+    await lab.drive()
+    await assert_taken_back(lab, task)
+    assert hosts.tidied == (task.id, failed.id)

@@ -1,0 +1,45 @@
+"""A rejection as the native API, the page and CSS clients see it."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from shardlift.model import Policy, TaskStatus, UpgradePathStatus, WaitKind
+from shardlift.model.requests import UpgradeRequest
+from tests.support.api.api_world import NEW, World, add_cluster
+from tests.support.api.page_client import with_token
+
+pytestmark = pytest.mark.asyncio(loop_scope="session")
+
+
+async def test_a_click_rejects_the_canary_and_ends_the_group(world: World) -> None:
+    service, later = world.service, await add_cluster(world.api, world.mine, "later", "a")
+    clusters, browser = (world.cluster, later), await with_token(world.api, world.mine.token)
+    await service.upgrade_paths.queue([UpgradeRequest(one.id, NEW, policy=Policy(canary=True)) for one in clusters])
+    runner = service.runner(mine={one.id for one in clusters}.__contains__)
+    await runner.finish()
+    (task,) = (await service.tasks(world.cluster.id)).items
+    early = await world.call("POST", f"/api/v1/tasks/{task.id}/reject")
+    assert (early.status_code, "does not wait for an answer yet" in early.text) == (412, True)
+    working = asyncio.create_task(runner.finish())
+    while task.waits is None or task.waits.kind is not WaitKind.APPROVAL:
+        assert task.status is TaskStatus.RUNNING, task.fail_message
+        task = await service.wait_task(task.id, task.revision, 60)
+    page = (await browser.get(f"/tasks/{task.id}")).text
+    assert [f'action="/tasks/{task.id}/do/{verb}"' in page for verb in ("approve", "reject")] == [True, True]
+    answer = await browser.press(f"/tasks/{task.id}/do/reject")
+    await working
+    await runner.finish()
+    assert answer.headers["location"] in {f"/tasks/{task.rejection_id}", f"/tasks/{task.id}"}
+    assert (await service.task(task.rejection_id)).status is TaskStatus.SUCCESS
+    shown = (await world.call("GET", f"/api/v1/tasks/{task.id}", {"summary": True})).json()
+    assert (shown["status"], shown["rejected"], shown["undone_by"]) == ("FAILED", True, task.rejection_id)
+    assert "reject" in [row.action for row in (await service.audit.list(task_id=task.id)).items]
+    (css,) = (await world.call("GET", world.path("/upgrade/detail"))).json()["detailList"]
+    assert (css["id"], css["status"]) == (task.id, "FAILED")
+    retried = await world.call("PUT", world.path(f"/upgrade/{task.id}/retry"))
+    assert (retried.is_client_error, "rejected its canary" in retried.text) == (True, True)
+    assert [(await service.upgrade_paths.newest(one)).status for one in clusters] == [UpgradePathStatus.ABORTED] * 2
+    assert (await service.tasks(later.id)).total == 0
