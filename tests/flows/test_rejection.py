@@ -232,6 +232,16 @@ async def test_after_a_failure_the_canary_stays_out_until_an_operator_decides(la
     assert (await lab.service.cluster(lab.cluster.id)).node(canary).image_id == NEW.id
 
 
+@pytest.mark.lab(clients=1)
+async def test_a_canary_without_data_joins_empty_too(lab: Lab) -> None:
+    """Its folder has the state of the node, which the old version refuses as well."""
+    task = await waiting(lab)
+    assert not lab.world.nodes[task.total[0]].holds_data
+    await lab.service.reject(task.id)
+    await lab.drive()
+    await assert_taken_back(lab, task)
+
+
 async def test_a_canary_that_has_crashed_can_be_rejected(lab: Lab) -> None:
     task = await waiting(lab)
     lab.world.kill_node(task.total[0])

@@ -108,12 +108,17 @@ LEDGER: dict[str, Tried | Untried] = {
     "by_hand._deb": Tried(2, _LINE),
     "by_hand._downloads": Tried(1, _LINE, but="the download of a plugin, because the test hosts reach no vendor"),
     "by_hand._fit_jvm_options": Tried(1, _LINE),
-    "by_hand._steps": Tried(7, _LINE, but="elasticsearch-oss, whose packages we cannot get"),
     "by_hand.before_downtime": Tried(
         2, "long/hosts/test_printed_line.py::test_the_lines_of_a_downtime_download_then_stop_and_only_then_start"
     ),
+    "by_hand.package_steps": Tried(7, _LINE, but="elasticsearch-oss, whose packages we cannot get"),
     "by_hand.restart_instruction": Tried(1, _UNIT, but="the units of Wazuh and Graylog"),
     "by_hand.upgrade_commands": Tried(1, _LINE),
+    "by_hand_back._commands": Tried(
+        1,
+        "long/hosts/test_printed_line.py::test_the_printed_line_takes_a_canary_back_once_it_has_no_initial_masters",
+        but="dnf and plugins",
+    ),
     "of_cluster._repairs": Tried(2, f"{_HOSTS}test_the_commands_of_the_page_show_why_an_engine_ended_and_start_it"),
     "hosts._install": Tried(2, f"{_HOSTS}test_the_printed_lines_install_the_agent_and_its_right"),
     "installation.sh": Tried(1, f"{_AGENT}test_a_masked_and_a_missing_unit_are_named"),

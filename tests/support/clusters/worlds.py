@@ -294,11 +294,12 @@ def make_cluster(
     *,
     data_only: int = 0,
     masters: Sequence[str] = (),
+    clients: int = 0,
 ) -> Cluster:
     """Return a cluster of `nodes` data nodes.
 
     The last `data_only` of them cannot become master. `masters`: the zones of further nodes, dedicated masters. With
-    them, no data node can become master.
+    them, no data node can become master. `clients`: further nodes without data, which cannot become master.
     """
     cluster_id = str(uuid.uuid4())
     now = datetime.now(UTC)
@@ -344,6 +345,10 @@ def make_cluster(
         + tuple(
             node(nodes + at, f"{name}-ess-master-{at}-1", InstanceType.MASTER, (master_role(image),), zone)
             for at, zone in enumerate(masters, 1)
+        )
+        + tuple(
+            node(100 + at, f"{name}-ess-client-{at}-1", InstanceType.CLIENT, ("ingest",), zones[0])
+            for at in range(1, clients + 1)
         ),
     )
 
@@ -365,6 +370,7 @@ async def open_lab(
     runs: Image = OLD,
     data_only: int = 0,
     masters: Sequence[str] = (),
+    clients: int = 0,
     **settings: object,
 ) -> AsyncIterator[Lab]:
     """Yield a cluster behind a service. In a `VirtualLoop`, waiting takes no time, elsewhere a hundredth of it."""
@@ -375,7 +381,7 @@ async def open_lab(
     bounds["zones"] = "zone-a,zone-b,zone-c,zone-d"
     bounds |= dict.fromkeys(("handover_timeout_s", "boot_timeout_s", "rejoin_timeout_s"), 300)
     made = Settings(home=home, **{**bounds, **settings})  # type: ignore[arg-type]
-    cluster = make_cluster("p" * 32, nodes, zones, image=runs, data_only=data_only, masters=masters)
+    cluster = make_cluster("p" * 32, nodes, zones, image=runs, data_only=data_only, masters=masters, clients=clients)
     specs = [IndexSpec(f"index-{at}", shards, replicas, 100 * MIB) for at in range(indices)]
     world = build_world(cluster, clock, indices=specs)
     interceptor = LabInterceptor()

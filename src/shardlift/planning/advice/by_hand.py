@@ -228,14 +228,17 @@ def package_steps(node: NodeSeen, image: Image, stopped: Iterable[str] = ()) -> 
 def _deb(name: str, version: str, *, back: bool) -> tuple[tuple[str, ...], str]:
     """Return how to download the package, and how to install it. Edited files stay."""
     package = f"{name}={version}"
-    get = "apt-get install --yes --allow-change-held-packages" + (" --allow-downgrades" if back else "")
+    older = " --allow-downgrades" if back else ""
     download = (
         command("held=$(apt-mark showhold {})", name),
         "apt-get update || true",  # another source may be broken
-        command(get + " --download-only {}", package),
+        command("apt-get install --yes --allow-change-held-packages --download-only {}", package) + older,
     )
-    install = "DEBIAN_FRONTEND=noninteractive " + get + " --option Dpkg::Options::=--force-confold {}"
-    return download, command(install, package)
+    install = (
+        "DEBIAN_FRONTEND=noninteractive apt-get install --yes --allow-change-held-packages "
+        "--option Dpkg::Options::=--force-confold {}"
+    )
+    return download, command(install, package) + older
 
 
 def _rpm(name: str, version: str, *, back: bool) -> tuple[tuple[str, ...], str]:

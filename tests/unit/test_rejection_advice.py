@@ -1,0 +1,46 @@
+"""What stands against the return of a canary, and what an operator is told to do on its host."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from shardlift.model import Health, Version
+from shardlift.planning.advice.by_hand import instruction
+from shardlift.planning.advice.by_hand_back import rejection_instruction
+from shardlift.planning.rejection import Surroundings, obstacle
+from tests.support.clusters.observations import CLUSTER, member
+from tests.support.clusters.samples import make_image
+
+OLD, NEW = make_image("2.19.4"), make_image("3.4.0")
+CANARY = replace(member("data-1", installed_as="deb"), version=NEW.version)
+
+
+@pytest.mark.parametrize(
+    ("versions", "health", "words"),
+    [
+        (("2.19.4", "2.19.5"), Health.YELLOW, None),
+        (("2.19.5", "2.19.5"), Health.GREEN, "no other data node is as old as opensearch:2.19.4"),
+        (("2.19.4", "2.19.4"), Health.RED, "the cluster is red"),
+    ],
+)
+def test_the_cluster_must_accept_the_old_version_and_miss_no_data(versions, health: Health, words: str | None) -> None:
+    canary, *others = (node.name for node in CLUSTER.nodes)
+    members = [replace(member(name), version=Version.parse(one)) for name, one in zip(others, versions, strict=True)]
+    found = obstacle(CLUSTER, canary, OLD, "3.4.0", Surroundings(members, (), health))
+    assert (found and found.reason[: len(words or "")]) == words
+
+
+def test_the_line_for_a_canary_saves_what_the_line_back_needs() -> None:
+    saved = "/var/cache/opensearch-before-3.4.0"
+    node = replace(CANARY, version=OLD.version)
+    assert [saved in instruction(node, NEW, canary=canary) for canary in (True, False)] == [True, False]
+    before, _, after = rejection_instruction(CANARY, OLD, "/data/a,/data/b").partition("systemctl stop")
+    assert all(words in before for words in (f"ls {saved}/", "--download-only opensearch=2.19.4", "exit 1"))
+    assert all(words in after for words in ("find /data/a ", "find /data/b ", f"{saved}/* /etc/opensearch"))
+
+
+@pytest.mark.parametrize("data", ["", "/", "data", "/data/../etc", "/data; reboot", "/data/$(id)", "/a,"])
+def test_a_data_path_that_is_not_plain_gets_words_and_no_command(data: str) -> None:
+    assert "`" not in rejection_instruction(CANARY, OLD, data)
