@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Generic, Literal, TypeVar
 
-from shardlift.errors import UsageError
 from shardlift.model import (
     Cluster,
     InstanceType,
@@ -87,30 +86,6 @@ class UpgradeRequest:
     rehearse: bool | None = None
     needs_batches: bool = False
 
-    def __post_init__(self) -> None:
-        require_fitting(self.policy, self.strategy, self.batch_size)
-
-
-def require_fitting(policy: Policy, strategy: Strategy | None = None, batch_size: int = 1) -> None:
-    """Raise UsageError if a request has a downtime, and also something that needs other nodes to go on."""
-    if not policy.downtime:
-        return
-    if policy.canary:
-        raise _not_with_downtime("canary", "true", "none can go first as a canary")
-    if strategy is not None and strategy.empties:
-        raise _not_with_downtime("strategy", str(strategy), "none is left to take shard copies")
-    if batch_size > 1:
-        raise _not_with_downtime("batch_size", batch_size, "there are no batches")
-
-
-def _not_with_downtime(name: str, value: object, because: str) -> UsageError:
-    return UsageError(
-        f"with a downtime all nodes stop together, so {because}",
-        field=name,
-        value=value,
-        remedy=f"leave out --{name.replace('_', '-')} or --downtime",
-    )
-
 
 @dataclass(frozen=True, slots=True)
 class PolicyChange:
@@ -171,9 +146,6 @@ class RestartRequest:
     by: Literal["role", "node", "az"] = "role"
     value: str = "all"
     policy: Policy = field(default_factory=Policy)
-
-    def __post_init__(self) -> None:
-        require_fitting(self.policy)
 
 
 Move = MigrateRequest | ReplaceRequest | RestartRequest

@@ -52,6 +52,7 @@ from shardlift.model.requests import (
 )
 from shardlift.model.values.names import did_you_mean
 from shardlift.planning.advice.runbook import Action, runbook
+from shardlift.planning.downtime_request import require_fitting
 from shardlift.service.clusters.adoption import Adopted, Adoption
 from shardlift.service.clusters.creation import ClusterMaker, validate
 from shardlift.service.clusters.hooks import Hooks, HookSet
@@ -351,6 +352,7 @@ class Service:
         cluster = await self.cluster(request.cluster_id, project_id)
         permit_check(self.backend, cluster)
         permit_policy(request.policy)
+        require_fitting(request.policy, request.strategy, request.batch_size)
         cluster = await self.adoption.refreshed(cluster, keep=False)
         require_checkable(cluster)
         image = self.backend.target(cluster, request.image or usual_target(cluster, self.backend.images()))
@@ -368,6 +370,7 @@ class Service:
     async def runbook(self, request: UpgradeRequest) -> tuple[Action, ...]:
         """Return the upgrade as requests and commands for a person. Changes nothing, and raises as `upgrade`."""
         permit_policy(request.policy)
+        require_fitting(request.policy, request.strategy, request.batch_size)
         cluster = await self.adoption.refreshed(await self.cluster(request.cluster_id), keep=False)
         image = self.backend.target(cluster, request.image)
         intent = replace(upgrade_intent(cluster, request), snapshot_first=request.policy.downtime)  # its first action
@@ -393,6 +396,7 @@ class Service:
         cluster = await self.cluster(request.cluster_id, project_id)
         note("upgrade", project_id=cluster.project_id, cluster_id=cluster.id)
         permit_policy(request.policy)
+        require_fitting(request.policy, request.strategy, request.batch_size)
         cluster = await self.adoption.refreshed(cluster)
         image = self.backend.target(cluster, request.image)
         if request.upgrade_type is not None:

@@ -42,7 +42,7 @@ from shardlift.cli.options.login import (
 from shardlift.errors import RefusedError, ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Policy, Strategy, Version
-from shardlift.model.requests import require_fitting
+from shardlift.planning.downtime_request import require_fitting
 from shardlift.text.printed import command, named
 from shardlift.text.readable import release_name
 

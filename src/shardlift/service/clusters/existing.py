@@ -22,8 +22,8 @@ from shardlift.model import (
     Strategy,
     size_bytes,
 )
-from shardlift.model.requests import require_fitting
 from shardlift.planning.allocation.limits import zone_attribute
+from shardlift.planning.downtime_request import require_fitting
 from shardlift.planning.estimates.first_estimate import guess_s
 from shardlift.planning.estimates.new_indices import new_indices_findings
 from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT

@@ -27,6 +27,7 @@ from shardlift.model import (
 from shardlift.model.requests import Intent, MigrateRequest, Move, ReplaceRequest, RestartRequest
 from shardlift.model.values import listed, spelled
 from shardlift.model.values.names import did_you_mean
+from shardlift.planning.downtime_request import require_fitting
 from shardlift.planning.plan.zone_changes import spread
 from shardlift.service.tasks.chosen_nodes import named_nodes, nodes_in, one_node
 from shardlift.text.printed import command
@@ -173,6 +174,7 @@ def _replacement(cluster: Cluster, request: ReplaceRequest, spare_hosts: Mapping
 
 def _restart(cluster: Cluster, request: RestartRequest) -> Intent:
     """Restart nodes one by one. They keep their data, and only single copies leave them. Raises UsageError."""
+    require_fitting(request.policy)
     names = _matching(cluster, request.by, request.value)
     if not names:
         raise UsageError(

@@ -22,6 +22,7 @@ from shardlift.model import (
 )
 from shardlift.model.job import Job, JobKind
 from shardlift.model.requests import UpgradeRequest, upgrade_intent
+from shardlift.planning.downtime_request import require_fitting
 from shardlift.planning.paths.later_hops import foreseen
 from shardlift.planning.paths.upgrade_path import find_upgrade_path, plan_hops
 from shardlift.planning.plan.dry_run import plan_and_forecast
@@ -97,6 +98,7 @@ class UpgradePaths:
         """
         permit_check(self._backend, cluster)
         permit_policy(request.policy)
+        require_fitting(request.policy, request.strategy, request.batch_size)
         images = self.way(cluster, request, via)
         require_free(cluster)
         intent = replace(upgrade_intent(cluster, request), rehearse=False)  # each hop has its own, when it begins
@@ -184,6 +186,7 @@ class UpgradePaths:
             note("route.begin", project_id=cluster.project_id, cluster_id=cluster.id)
             permit_job(request, reindex=reindex)
             require_hands(cluster, self._backend.hosts(cluster), request.policy, request.strategy or cluster.strategy)
+            require_fitting(request.policy, request.strategy, request.batch_size)
             require_free(cluster)
             await self.require_none(cluster)
             if snapshot and (findings := await self._snapshot_findings(cluster)):

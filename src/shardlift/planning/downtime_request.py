@@ -1,0 +1,27 @@
+"""What a request cannot have together with a downtime. Pure."""
+
+from __future__ import annotations
+
+from shardlift.errors import UsageError
+from shardlift.model import Policy, Strategy
+
+
+def require_fitting(policy: Policy, strategy: Strategy | None = None, batch_size: int = 1) -> None:
+    """Raise UsageError if a request has a downtime, and also something that needs other nodes to go on."""
+    if not policy.downtime:
+        return
+    if policy.canary:
+        raise _not_with_downtime("canary", "true", "none can go first as a canary")
+    if strategy is not None and strategy.empties:
+        raise _not_with_downtime("strategy", str(strategy), "none is left to take shard copies")
+    if batch_size > 1:
+        raise _not_with_downtime("batch_size", batch_size, "there are no batches")
+
+
+def _not_with_downtime(name: str, value: object, because: str) -> UsageError:
+    return UsageError(
+        f"with a downtime all nodes stop together, so {because}",
+        field=name,
+        value=value,
+        remedy=f"leave out --{name.replace('_', '-')} or --downtime",
+    )
