@@ -144,7 +144,10 @@ async def test_a_rejection_ends_a_pause_and_no_later_approval_counts(lab: Lab) -
     for late in (lab.service.approve(task.id), lab.service.set_policy(task.id, PolicyChange(canary=False))):
         with pytest.raises(RefusedError, match="an operator has rejected its canary"):
             await late
-    await lab.service.store.request(task.id, approved=True)  # a request that has read the task before the rejection
+    for late in ({"approved": True}, {"paused": True}):  # requests that have read the task before the rejection
+        await lab.service.store.request(task.id, **late)
+    resumed = await lab.service.resume(task.id)
+    assert (resumed.approved, resumed.paused) == (False, False)
     await lab.drive()
     await assert_taken_back(lab, task)
 

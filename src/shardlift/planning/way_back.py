@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from enum import Enum, auto
 
-from shardlift.model import Finding, Forecast
+from shardlift.model import Finding, Forecast, Strategy
 from shardlift.model.finding import FindingTag
 from shardlift.planning.rules.rule_input import RuleInput
 
@@ -28,6 +28,7 @@ def first_way_back(asked: RuleInput, findings: Collection[Finding], forecast: Fo
     if asked.keeps:
         return WayBack.ROLLBACK
     first = not asked.out and len(asked.waiting) == len(asked.cluster.nodes)
+    first &= asked.strategy is not Strategy.SURGE  # its spare node runs the new version before the canary does
     if not (asked.canary and first and forecast is not None):
         return WayBack.SNAPSHOT
     lacking = {one.subject for one in findings if one.tag is FindingTag.NO_OLD_PACKAGE}

@@ -342,7 +342,7 @@ class Store:
             raise busy((await self.task(task_id)).cluster_id) from None
 
     async def request(self, task_id: str, *, paused: bool | None = None, approved: bool | None = None) -> None:
-        """Pause or resume a RUNNING task, or approve its canary. Does nothing if it has ended, or after a rejection."""
+        """Pause or resume a RUNNING task, or approve its canary unless that is rejected. Does nothing after its end."""
         values: dict[str, object] = {} if approved is None else {"approved": approved}
         if paused is not None:
             # The old reason to wait may be wrong now. The executor checks the policy again when the task continues.
@@ -351,7 +351,7 @@ class Store:
             await connection.execute(
                 update(task)
                 .where(task.c.id == task_id, task.c.status == str(TaskStatus.RUNNING), task.c.aborting.is_(False))
-                .where(task.c.rejected.is_(False))
+                .where(*([task.c.rejected.is_(False)] if approved else []))
                 .values(values | {"revision": task.c.revision + 1})
             )
 

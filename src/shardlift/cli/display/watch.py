@@ -52,12 +52,12 @@ def watch_task(
         again, end = command("shardlift task watch {}", task_id), command("shardlift task abort {} --watch", task_id)
         say(_named(what_is_left(session, cluster_id, again, end), followed))
         return INTERRUPTED
+    if undoing and (back_id := followed.told.get("undone_by")):
+        last = followed = Followed(client.get("tasks", back_id, summary=True))
     _print_end(last)
     if followed.task["status"] == TaskStatus.SUCCESS and followed.summary.get("state") in {"waiting", "needs_operator"}:
         follow_path = command("shardlift route watch {}", followed.told.get("cluster_name") or cluster_id)
         say(f"its upgrade path has further steps; {next_step(session, follow_path)}")
-    if undoing and (back_id := followed.told.get("undone_by")):
-        followed = Followed(client.get("tasks", back_id, summary=True))
     if as_json:
         print_json(followed.whole())
     return 0 if followed.task["status"] == TaskStatus.SUCCESS else 1

@@ -114,8 +114,8 @@ async def _approved(ctx: StepContext, member: NodeSeen) -> None:
             evidence = {"task_id": ctx.task_id, "copies_held": held} | (
                 {"missing_replicas": missing} if missing else {}
             )
-            # A spare node runs the new version, too, and has the canary's copies.
-            evidence |= {} if ctx.restarts or ctx.plan.spare else {CAN_RETURN: True}
+            # A spare node and a repaired one run the new version, too.
+            evidence |= {} if ctx.restarts or ctx.plan.spare or ctx.upgraded_batches else {CAN_RETURN: True}
             await ctx.report(Wait(WaitKind.APPROVAL, reason, evidence).as_progress())
             reported = reason
 

@@ -42,7 +42,8 @@ class TaskControl:
 
     async def resume(self, task: Task) -> None:
         """Let a paused task continue as soon as it is its turn."""
-        in_progress(task, "resumed")
+        if not task.rejected or task.aborting:  # a restored backup pauses a task whose rejection is yet to begin, too
+            in_progress(task, "resumed")
         if task.paused:
             await self._store.request(task.id, paused=False)
 

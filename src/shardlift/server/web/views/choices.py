@@ -108,6 +108,8 @@ def _after_abort(standing: Standing, task: Task) -> str:
     first = text("Shardlift finishes {} first.", some(away)) if away and not task.policy.by_hand else ""
     stays = text("{} stays down until someone repairs it.", some(down)) if down else ""
     done += len(away) if first else 0
+    if not done and task.kind is TaskKind.REJECTING:
+        return joined((stays or "The canary keeps its version, and takes shards.", "Shardlift restores all settings."))
     if not done:
         return joined((stays or "No node changes.", "Shardlift restores all settings."))
     left, new = len(task.total) - done, standing.target.version if standing.target else "the new release"
