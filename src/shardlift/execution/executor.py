@@ -19,7 +19,6 @@ from typing import NoReturn, Protocol, TypeVar
 import structlog
 
 from shardlift.errors import DriverError, EngineError, FencedError, ShardliftError
-from shardlift.execution.cluster_settings import end_zones, hold_cluster, restore_cluster, zones_left_empty
 from shardlift.execution.context import (
     AbortedError,
     ClusterContext,
@@ -31,20 +30,14 @@ from shardlift.execution.context import (
     SuspendedError,
     failure_report,
 )
-from shardlift.execution.downtime.after_failure import after_failure
-from shardlift.execution.downtime.rollback import RollbackSteps, rollback_of
+from shardlift.execution.downtime.rollback import RollbackSteps
 from shardlift.execution.downtime.state import Downtime
 from shardlift.execution.downtime.steps import DowntimeSteps
 from shardlift.execution.gates import NextNode
-from shardlift.execution.host_work.by_program import program_in
-from shardlift.execution.last_step import LastStep, is_last, rows_of
-from shardlift.execution.nodes.new_hosts import prepare_new_hosts, write_forced_zones, yet_to_move
-from shardlift.execution.nodes.resume_state import ResumeState
-from shardlift.execution.nodes.spare_nodes import end_spares, spares_left
-from shardlift.execution.nodes.way_back import go_back
+from shardlift.execution.last_step import is_last
+from shardlift.execution.nodes.new_hosts import prepare_new_hosts, yet_to_move
 from shardlift.execution.preparation import prepare_task, shown
 from shardlift.execution.rejection.steps import REJECTION_STEPS
-from shardlift.execution.rejection.turning import canary_note, turn_round
 from shardlift.execution.steps.allocation_hold import allocation_hold
 from shardlift.execution.steps.cluster_rejoin import cluster_rejoin
 from shardlift.execution.steps.configuration_backup import configuration_backup
@@ -58,12 +51,12 @@ from shardlift.execution.steps.plugin_installation import plugin_installation
 from shardlift.execution.steps.safety_check import safety_check
 from shardlift.execution.steps.task_status_update import task_status_update
 from shardlift.execution.steps.traffic_removal import traffic_removal
-from shardlift.execution.undo_log import UndoLog
+from shardlift.execution.task_end import TaskEnd
+from shardlift.execution.task_run import RelocatedError, Stop, TaskRun
 from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.model import (
     ALLOCATION_ENABLE,
     AT_ONCE,
-    EXCLUDE_NAME,
     NodePlan,
     StepRow,
     StepStatus,
@@ -72,16 +65,10 @@ from shardlift.model import (
     TaskKind,
     TaskStatus,
     WaitKind,
-    open_at,
-    partial_account,
 )
 from shardlift.store.database import StoreError
-from shardlift.store.journal import Control
 
 _log = structlog.get_logger(__name__)
-_ENGINE_ATTEMPTS, _ENGINE_PAUSE_FIRST_S = 5, 0.5
-_LONG_S = 600.0  # after so much work, an error has nothing to do with the one before
-_COUNT_S = 300.0  # a copy can take hours, and only its bytes show that it has not stalled
 
 STEPS: dict[SubStep, Step] = {
     SubStep.DATA_MIGRATION: data_migration,
@@ -117,18 +104,6 @@ class Event:
     order: SubStep
 
 
-class RelocatedError(Exception):
-    """Another executor of the task continues: a node has another address now, or an abort has overtaken a rejection."""
-
-
-class _Stop(Exception):  # noqa: N818  (it ends the run, but is no error of the program)
-    """A sub-step has failed, and the journal says so."""
-
-    def __init__(self, node: str, step: SubStep, message: str) -> None:
-        super().__init__(message)
-        self.node, self.step, self.message = node, step, message
-
-
 def _ignore(_event: Event) -> None:
     return None
 
@@ -158,34 +133,11 @@ class Executor:
         self._task = task
         self._observer = observer
         self._try_later = try_later
-        self._undo_log = UndoLog(context.journal, context.engine, task.id)
-        self._last = LastStep.of(context.journal, task)
-        self._rows = rows_of(task)
-        self._downtime = Downtime(context, task, self._rows) if task.plan.downtime else None
-        self._steps = ChainMap(_own_steps(task, self._downtime), STEPS)
-        self._rejects = task.plan.undoes if task.kind is TaskKind.REJECTING else None
-        self._resume_state = ResumeState(
-            task.id,
-            context.cluster,
-            context.hosts,
-            context.engine,
-            context.journal,
-            self._rows,
-            context.image,
-            task.policy.operated,
-        )
-        self._also_away = {
-            node.name: frozenset(other.name for other in batch if other is not node) | node.spares_away
-            for batch in task.plan.batches
-            for node in batch
-        }
-        self._batches = tuple(frozenset(node.name for node in batch) for batch in task.plan.batches)
-        self._number = {name: number for number, batch in enumerate(self._batches) for name in batch}
+        self._run = TaskRun(context, task)
+        self._end = TaskEnd(self._run)
+        self._steps = ChainMap(_own_steps(task, self._run.downtime), STEPS)
         self._resuming = True
-        self._relocated = False
         self._at_work: list[str] = []
-        self._since_ms = int(task.created_at.timestamp() * 1000)
-        self._count_at_s = context.clock.elapsed_s() + _COUNT_S
 
     async def run(self) -> TaskStatus:
         """Return the final status, or RUNNING if the task waits between two nodes until someone resumes it.
@@ -198,7 +150,7 @@ class Executor:
             self._unless_rejected()
             if failed is not None:
                 # A crash came after the sub-step had failed, and before the task ended.
-                return await self._fail(_Stop(failed.node, SubStep(failed.order), failed.desc))
+                return await self._end.fail(Stop(failed.node, SubStep(failed.order), failed.desc))
             if self._task.to_prepare is not None:
                 await self._before_steps(self._prepare_first)
             prepared = False
@@ -208,15 +160,15 @@ class Executor:
                     await self._begin_work()
                     prepared = True
                 await self._upgrade(batch)
-            return await self._succeed()
-        except _Stop as stop:
-            return await self._fail(stop)
+            return await self._end.succeed()
+        except Stop as stop:
+            return await self._end.fail(stop)
         except AbortedError:
-            return await self._abort()
+            return await self._end.abort(self._at_work)
         except RejectedError:
-            return await self._turn_round()
+            return await self._end.turn_round()
         except SuspendedError as suspended:
-            return await self._suspend(suspended)
+            return await self._end.suspend(suspended)
 
     def _unless_rejected(self) -> None:
         """The request may have come while no process ran the task. The canary need not be up for its rejection."""
@@ -227,16 +179,16 @@ class Executor:
         """Do what the request could not wait for. It comes before gates and windows, and changes no setting."""
         context, first = self._context, self._task.total[0]
         if context.hosts.inspects:
-            await self._undo_log.begin_on_hosts()
+            await self._run.undo_log.begin_on_hosts()
         if (await context.journal.control(self._task.id)).aborting:
             raise AbortedError("an operator aborted the task")
         try:
-            await self._retry(lambda: prepare_task(context, self._task))
+            await self._run.retry(lambda: prepare_task(context, self._task))
         except (EngineError, DriverError, FencedError, StoreError, AbortedError):
             raise
         except ShardliftError as error:
             await self._fail_before(first, SubStep.DATA_MIGRATION, error)
-        if self._rows[first, SubStep.DATA_MIGRATION].begin:  # it failed here before its retry
+        if self._run.rows[first, SubStep.DATA_MIGRATION].begin:  # it failed here before its retry
             await context.journal.returned(self._task.id, first)
         await context.journal.prepared(self._task.id)
 
@@ -252,7 +204,7 @@ class Executor:
 
     async def _wait_for_gates(self, batch: tuple[NodePlan, ...]) -> None:
         """Wait until the batch may begin. A batch that has begun never waits here."""
-        if not self._resume_state.untouched(batch) or self._task.kind is TaskKind.ROLLING_BACK:
+        if not self._run.resume_state.untouched(batch) or self._task.kind is TaskKind.ROLLING_BACK:
             return
         context, node = self._context, batch[0]
         interval_s = context.settings.gate_interval_s
@@ -266,39 +218,41 @@ class Executor:
 
     async def _prepare(self) -> None:
         """Prepare what the whole task needs."""
-        if all(row.status is StepStatus.SUCCESS for row in self._rows.values()):
+        if all(row.status is StepStatus.SUCCESS for row in self._run.rows.values()):
             return
-        if self._downtime is None:  # in a downtime, no copy moves
-            await self._retry(self._hold)
+        if self._run.downtime is None:  # in a downtime, no copy moves
+            await self._run.retry(self._run.hold)
         if self._task.policy.operated:  # who works on the hosts also brings the release there
             return
         hosts = self._context.hosts
         if hosts.inspects:
-            await self._undo_log.begin_on_hosts()
+            await self._run.undo_log.begin_on_hosts()
         if self._task.kind is not TaskKind.REBOOTING and self._task.plan.undoes is None:
             await hosts.prepare(self._context.image)
         # Once a node has begun, it may be down. Sub-step 5 of each node brings its new host up to date.
-        if all(row.status is StepStatus.WAITING for row in self._rows.values()):
+        if all(row.status is StepStatus.WAITING for row in self._run.rows.values()):
             await self._prepare_moves(yet_to_move(self._context, self._task))
 
     async def _prepare_moves(self, plans: Sequence[NodePlan]) -> None:
         """Prepare all new hosts. If one cannot take its node, the first sub-step of that very node fails."""
-        work = prepare_new_hosts(self._context, self._undo_log, self._task, plans)
+        work = prepare_new_hosts(self._context, self._run.undo_log, self._task, plans)
         errors = await (shown(self._context, self._task, work) if plans and self._context.hosts.inspects else work)
         for error in errors.values():
             if await self._is_unreachable(error):
                 raise error
         for name, error in errors.items():
-            with suppress(_Stop):
+            with suppress(Stop):
                 await self._fail_before(name, SubStep.DATA_MIGRATION, error)
         if errors:
-            raise _Stop(next(iter(errors)), SubStep.DATA_MIGRATION, "; ".join(one.message for one in errors.values()))
+            raise Stop(next(iter(errors)), SubStep.DATA_MIGRATION, "; ".join(one.message for one in errors.values()))
         for plan in plans[1:]:
-            if self._rows[plan.name, SubStep.DATA_MIGRATION].begin:  # it failed here before, and its turn comes later
+            if self._run.rows[
+                plan.name, SubStep.DATA_MIGRATION
+            ].begin:  # it failed here before, and its turn comes later
                 await self._context.journal.returned(self._task.id, plan.name)
         for plan in plans:
             if plan.host is not None and plan.host.model:  # nothing is left to do on the dead host
-                await self._relocate(plan, plan.host.address)
+                await self._run.relocate(plan, plan.host.address)
                 raise RelocatedError
 
     async def _before_steps(self, work: Callable[[], Awaitable[T]]) -> T:
@@ -308,7 +262,7 @@ class Executor:
         except (EngineError, DriverError) as error:
             if await self._is_unreachable(error):
                 raise
-            row = next(row for row in self._rows.values() if row.status is not StepStatus.SUCCESS)
+            row = next(row for row in self._run.rows.values() if row.status is not StepStatus.SUCCESS)
             await self._fail_before(row.node, SubStep(row.order), error)
 
     async def _fail_before(self, node: str, step: SubStep, error: ShardliftError) -> NoReturn:
@@ -318,17 +272,7 @@ class Executor:
         """
         await self._context.journal.begin_step(self._task.id, node, step, self._context.clock.now())
         await self._journal_failure(node, step, error, {})
-        raise _Stop(node, step, error.message) from None
-
-    async def _hold(self) -> None:
-        """Set the cluster settings that hold for the length of the task."""
-        await hold_cluster(self._undo_log, self._context.engine, self._task.plan)
-        canary = next((node for node in self._task.plan.nodes if node.canary and node.drained), None)
-        if canary is None or (await self._context.journal.control(self._task.id)).approved:
-            return
-        if self._done(canary.name, SubStep.DATA_MIGRATION) and not self._done(canary.name, SubStep.CLUSTER_REJOIN):
-            # If the task failed before this retry, Shardlift removed the exclusion with all other settings.
-            await self._undo_log.add_token(EXCLUDE_NAME, canary.name)
+        raise Stop(node, step, error.message) from None
 
     async def _upgrade(self, batch: tuple[NodePlan, ...]) -> None:
         """Take all nodes of the batch through the sub-steps, side by side.
@@ -336,22 +280,22 @@ class Executor:
         So no node stops before every node may stop, and all boot at the same time. Nodes that are already down, after a
         crash or a failure, come back before the others go on.
         """
-        for number, group in enumerate(await self._before_steps(lambda: self._retry(lambda: self._groups(batch)))):
+        for number, group in enumerate(await self._before_steps(lambda: self._run.retry(lambda: self._groups(batch)))):
             self._resuming = self._resuming or number > 0
             await self._run_steps(group)
         for plan in batch:
             await self._context.journal.node_switched(plan.node_id, self._context.image.id, plan.to_zone)
 
     async def _groups(self, batch: tuple[NodePlan, ...]) -> tuple[tuple[NodePlan, ...], ...]:
-        if self._downtime is None:
-            return await self._resume_state.groups(batch)
-        await self._downtime.resume()
+        if self._run.downtime is None:
+            return await self._run.resume_state.groups(batch)
+        await self._run.downtime.resume()
         return (batch,)
 
     async def _run_steps(self, group: tuple[NodePlan, ...]) -> None:
         self._at_work = [plan.name for plan in group]
         for step in SubStep:
-            todo = [plan for plan in group if not self._done(plan.name, step)]
+            todo = [plan for plan in group if not self._run.done(plan.name, step)]
             if not todo:
                 continue
             may_abort = await self._before_steps(partial(self._may_abort_before, todo, step))
@@ -359,9 +303,9 @@ class Executor:
                 raise AbortedError("an operator aborted the task")
             resuming, self._resuming = self._resuming, False
             usual = [todo] if step in AT_ONCE else [[plan] for plan in todo]
-            for wave in usual if self._downtime is None else self._downtime.waves(step, todo):
+            for wave in usual if self._run.downtime is None else self._run.downtime.waves(step, todo):
                 await self._run_at_once(wave, step, resuming=resuming)
-            if self._relocated:
+            if self._run.relocated:
                 raise RelocatedError
         self._at_work = []
 
@@ -375,7 +319,7 @@ class Executor:
         )
         errors = [end for end in ends if isinstance(end, BaseException)]
         # A lost cluster lease or database counts more than a failed sub-step.
-        for error in sorted(errors, key=lambda one: isinstance(one, _Stop)):
+        for error in sorted(errors, key=lambda one: isinstance(one, Stop)):
             raise error
 
     async def _may_abort_before(self, plans: Sequence[NodePlan], step: SubStep) -> bool:
@@ -384,19 +328,19 @@ class Executor:
         An earlier run may have stopped the process and crashed before it could say so. A half-upgraded node that
         someone has started is finished, too.
         """
-        if self._downtime is not None:
-            return await self._downtime.may_abort_before(step)
-        if step > SubStep.NODE_SHUTDOWN or any(self._resume_state.change_begun(plan.name) for plan in plans):
+        if self._run.downtime is not None:
+            return await self._run.downtime.may_abort_before(step)
+        if step > SubStep.NODE_SHUTDOWN or any(self._run.resume_state.change_begun(plan.name) for plan in plans):
             return False
-        return step < SubStep.NODE_SHUTDOWN or all([await self._resume_state.runs(plan.name) for plan in plans])
+        return step < SubStep.NODE_SHUTDOWN or all([await self._run.resume_state.runs(plan.name) for plan in plans])
 
     async def _run_step(self, plan: NodePlan, step: SubStep, *, resuming: bool) -> None:
         context, task_id = self._context, self._task.id
-        ctx = self._step_context(plan, step)
+        ctx = self._run.step_context(plan, step)
         await context.journal.begin_step(task_id, plan.name, step, context.clock.now(), kept=ctx.other_program)
-        row = self._rows[plan.name, step]
-        begin = row.begin if self._downtime is None or row.status is StepStatus.RUNNING else context.clock.now()
-        self._rows[plan.name, step] = replace(row, status=StepStatus.RUNNING, begin=begin)
+        row = self._run.rows[plan.name, step]
+        begin = row.begin if self._run.downtime is None or row.status is StepStatus.RUNNING else context.clock.now()
+        self._run.rows[plan.name, step] = replace(row, status=StepStatus.RUNNING, begin=begin)
         try:
             self._observer(Event("begun", plan.name, step))
             outcome = await self._act(ctx, step, resuming=resuming)
@@ -406,7 +350,7 @@ class Executor:
             if await self._is_unreachable(error):
                 raise
             await self._journal_failure(plan.name, step, error, await self._log_of(ctx, step))
-            raise _Stop(plan.name, step, error.message) from None
+            raise Stop(plan.name, step, error.message) from None
         except Exception as error:  # noqa: BLE001  (whatever breaks, the task must end FAILED and say so)
             _log.exception("sub-step broke", task=task_id, node=plan.name, step=step.title)
             ours = ShardliftError(
@@ -414,23 +358,23 @@ class Executor:
                 remedy="see the log of `shardlift serve`, report it, then retry",
             )
             await self._journal_failure(plan.name, step, ours, {})
-            raise _Stop(plan.name, step, ours.message) from None
+            raise Stop(plan.name, step, ours.message) from None
         self._observer(Event("acted", plan.name, step))
         await self._journal_success(plan.name, step, outcome)
         self._observer(Event("journaled", plan.name, step))
 
     async def _act(self, ctx: StepContext, step: SubStep, *, resuming: bool) -> Outcome:
-        if self._downtime is None:  # its sub-steps know themselves what to repeat or leave out
+        if self._run.downtime is None:  # its sub-steps know themselves what to repeat or leave out
             if resuming:
                 await self._repeat_checks(ctx, step)
-            if skipped := await self._retry(lambda: self._resume_state.nothing_to_protect(ctx.node.name, step)):
+            if skipped := await self._run.retry(lambda: self._run.resume_state.nothing_to_protect(ctx.node.name, step)):
                 return skipped
-        return await self._retry(lambda: self._steps[step](ctx))
+        return await self._run.retry(lambda: self._steps[step](ctx))
 
     async def _is_unreachable(self, error: ShardliftError) -> bool:
         """Whether to try later instead of failing: a host reboots, or this process cannot reach it or the cluster."""
-        silenced = self._downtime is not None and (
-            self._downtime.rolls_back or self._downtime.begun(SubStep.NODE_SHUTDOWN) is not None
+        silenced = self._run.downtime is not None and (
+            self._run.downtime.rolls_back or self._run.downtime.begun(SubStep.NODE_SHUTDOWN) is not None
         )
         if isinstance(error, StepFailedError) and not silenced:  # it may have waited for a silent cluster
             try:
@@ -441,8 +385,8 @@ class Executor:
         if self._try_later is None or not (away or (isinstance(error, EngineError) and error.status is None)):
             return False
         stopped = away and any(
-            self._rows[name, SubStep.NODE_SHUTDOWN].status in {StepStatus.RUNNING, StepStatus.SUCCESS}
-            and not self._done(name, SubStep.NODE_START)
+            self._run.rows[name, SubStep.NODE_SHUTDOWN].status in {StepStatus.RUNNING, StepStatus.SUCCESS}
+            and not self._run.done(name, SubStep.NODE_START)
             for name in self._task.total
         )
         aborting = (await self._context.journal.control(self._task.id)).aborting
@@ -452,24 +396,24 @@ class Executor:
         """Before a node stops, repeat what an earlier run checked, perhaps hours ago. Not if the node is down."""
         if not SubStep.SAFETY_CHECK < step <= SubStep.NODE_SHUTDOWN:
             return
-        if await self._retry(lambda: ctx.hosts.process(ctx.node)) is None:
+        if await self._run.retry(lambda: ctx.hosts.process(ctx.node)) is None:
             return
-        if await self._retry(lambda: self._resume_state.stopped_meanwhile(ctx.node.name)):
+        if await self._run.retry(lambda: self._run.resume_state.stopped_meanwhile(ctx.node.name)):
             return
         alone = not ctx.also_away
         if alone:  # if someone has started the node again, its replicas cannot return while this setting holds
-            await self._retry(lambda: self._undo_log.restore(key=ALLOCATION_ENABLE))
-        await self._retry(lambda: self._steps[SubStep.SAFETY_CHECK](ctx))
+            await self._run.retry(lambda: self._run.undo_log.restore(key=ALLOCATION_ENABLE))
+        await self._run.retry(lambda: self._steps[SubStep.SAFETY_CHECK](ctx))
         if alone and step > SubStep.ALLOCATION_HOLD:
-            await self._retry(lambda: self._steps[SubStep.ALLOCATION_HOLD](ctx))
+            await self._run.retry(lambda: self._steps[SubStep.ALLOCATION_HOLD](ctx))
         if step > SubStep.TRAFFIC_REMOVAL:
             # The load balancer may have restarted since, and forgotten what Shardlift changed.
-            await self._retry(lambda: self._steps[SubStep.TRAFFIC_REMOVAL](ctx))
+            await self._run.retry(lambda: self._steps[SubStep.TRAFFIC_REMOVAL](ctx))
 
     async def _journal_success(self, node: str, step: SubStep, outcome: Outcome) -> None:
-        if is_last(self._rows, node, step):
-            await self._last.keep_open(node, self._context.clock.now())
-            self._rows[node, step] = replace(self._rows[node, step], status=StepStatus.SUCCESS)
+        if is_last(self._run.rows, node, step):
+            await self._end.last.keep_open(node, self._context.clock.now())
+            self._run.rows[node, step] = replace(self._run.rows[node, step], status=StepStatus.SUCCESS)
         else:
             await self._end_step(node, step, StepStatus.SUCCESS, outcome)
 
@@ -478,7 +422,7 @@ class Executor:
     ) -> None:
         desc, evidence = failure_report(error, more)
         _log.warning("sub-step failed", task=self._task.id, node=node, step=step.title, error=error.message)
-        outcome = Outcome(f"{desc}{'' if self._downtime else self._resume_state.remedy(node, step)}", evidence)
+        outcome = Outcome(f"{desc}{'' if self._run.downtime else self._run.resume_state.remedy(node, step)}", evidence)
         await self._end_step(node, step, StepStatus.FAILED, outcome)
 
     async def _end_step(self, node: str, step: SubStep, status: StepStatus, outcome: Outcome) -> None:
@@ -486,8 +430,8 @@ class Executor:
         await self._context.journal.end_step(
             self._task.id, node, step, status=status, desc=desc, evidence=evidence, at=at
         )
-        old = self._rows[node, step]
-        self._rows[node, step] = StepRow(
+        old = self._run.rows[node, step]
+        self._run.rows[node, step] = StepRow(
             old.task_id, node, step, old.name, status, desc, old.attempts + 1, old.begin or at, at, evidence
         )
 
@@ -499,204 +443,3 @@ class Executor:
             return {"log": list(await ctx.hosts.log_tail(ctx.node))}
         except DriverError as error:
             return {"log": [error.message]}
-
-    async def _retry(self, work: Callable[[], Awaitable[T]]) -> T:
-        """Repeat the work if the cluster does not answer. Sub-steps are safe to repeat, and nodes come back."""
-        clock, failed = self._context.clock, 0
-        while True:  # it ends by itself, or fails too often
-            begun_s = clock.elapsed_s()
-            try:
-                return await work()
-            except EngineError as error:
-                failed = 1 if clock.elapsed_s() - begun_s > _LONG_S else failed + 1
-                if failed == _ENGINE_ATTEMPTS:
-                    raise
-                _log.info("the cluster did not answer, trying again", task=self._task.id, error=error.message)
-            await clock.sleep(_ENGINE_PAUSE_FIRST_S * 2 ** (failed - 1))
-
-    # the end of a task
-
-    async def _succeed(self) -> TaskStatus:
-        context, image, plan = self._context, self._context.image, self._task.plan
-        zones = await self._retry(lambda: end_zones(self._undo_log, context.engine, plan))
-        zones += await write_forced_zones(context, self._task)
-        notes = *zones, *await self.end_spares(), *await self._restore(timeout_s=context.settings.rejoin_timeout_s)
-        with suppress(EngineError):  # it only counts
-            await self._count_recoveries()
-        if self._downtime is not None and self._downtime.rolls_back:
-            await self._downtime.journal.give_up_kept()
-        await context.journal.end_task(
-            self._task.id,
-            TaskStatus.SUCCESS,
-            "; ".join(notes) or None,
-            context.clock.now(),
-            cluster_image=(image.id, str(image.engine), str(image.version)),
-            last_step=self._last.ended,
-        )
-        return TaskStatus.SUCCESS
-
-    async def _turn_round(self) -> TaskStatus:
-        if not await turn_round(self._context, self._task):
-            raise RelocatedError
-        return TaskStatus.FAILED
-
-    async def _fail(self, stop: _Stop) -> TaskStatus:
-        if self._task.policy.canary and (await self._context.journal.control(self._task.id)).rejected:
-            return await self._turn_round()
-        context, message = self._context, f"{stop.node}, sub-step {stop.step} ({stop.step.title}): {stop.message}"
-        if self._downtime is None:
-            notes = await self._go_back(stop)
-        else:
-            after = await after_failure(self._downtime, self._step_context(self._task.plan.nodes[0], stop.step))
-            notes = after.notes
-            if after.rolls_back:
-                version, at = str(context.image.version), context.clock.now()
-                back = rollback_of(self._task, context.cluster, version, at, automatic=True)
-                await self._downtime.journal.turn_round(back, "; ".join((message, *notes)))
-                return TaskStatus.FAILED
-        notes = *notes, *await self._restore(timeout_s=0), *await spares_left(self._undo_log)
-        notes += await canary_note(self._undo_log, self._task) if self._rejects else ()
-        aborting = (await self._context.journal.control(self._task.id)).aborting
-        if aborting and (done := self._done_nodes()):
-            account = partial_account(self._task, done, self._context.image)
-            return await self._end(TaskStatus.PARTIAL_FAILED, message, account, *notes)
-        return await self._end(TaskStatus.FAILED, message, *notes)
-
-    async def _go_back(self, stop: _Stop) -> tuple[str, ...]:
-        """Give the failed node, and all others of its batch that are down, their old version again, if possible."""
-        batch = next(batch for batch in self._task.plan.batches if stop.node in {plan.name for plan in batch})
-        notes: list[str] = []
-        for plan in batch:
-            step = next((step for step in SubStep if not self._done(plan.name, step)), None)
-            if step is not None:
-                notes += await self._node_back(plan, step)
-        return tuple(notes)
-
-    async def _node_back(self, plan: NodePlan, step: SubStep) -> tuple[str, ...]:
-        try:
-            way = await self._retry(lambda: go_back(self._step_context(plan, step), step))
-        except (EngineError, DriverError) as error:  # a host that is off, for example
-            return (f"nobody knows whether {plan.name} can go back: {error.message}",)
-        except ShardliftError:  # the cluster lease or the database is lost
-            raise
-        except Exception as error:  # noqa: BLE001  (the task must end, or the next process would fail here again)
-            _log.exception("the way back broke", task=self._task.id, node=plan.name)
-            return (f"{plan.name} did not go back, because of an error in Shardlift itself: {error}",)
-        if way is None:
-            return ()
-        if way.returned:
-            await self._context.journal.returned(self._task.id, plan.name)
-        return (way.note,)
-
-    async def _abort(self) -> TaskStatus:
-        if self._downtime is not None and self._task.plan.keeps is not None and not self._downtime.changed:
-            await self._downtime.journal.give_up_kept()
-        notes = *await self.end_spares(), *await self._restore(timeout_s=0)
-        for name in self._at_work:
-            await self._context.journal.returned(self._task.id, name)
-        done = self._done_nodes()
-        account = [f"ended on request: {partial_account(self._task, done, self._context.image)}"]
-        if keys := await self._context.journal.restored_keys(self._task.id):
-            account.append(f"settings restored: {', '.join(keys)}")
-        account += await canary_note(self._undo_log, self._task) if self._rejects and not done else ()
-        account += zones_left_empty(self._task.plan, self._context.cluster.nodes, done)
-        if done and self._task.kind is TaskKind.UPGRADING:
-            account.append("the cluster runs two versions until a new upgrade takes the nodes that are left")
-        return await self._end(TaskStatus.PARTIAL_FAILED if done else TaskStatus.FAILED, *account, *notes)
-
-    async def _suspend(self, suspended: SuspendedError) -> TaskStatus:
-        if not any(row.begin for row in self._rows.values()):
-            # No node has begun, so the cluster needs no settings of ours. An earlier run may have left some.
-            await self._restore(timeout_s=0)
-        await self._undo_log.continue_jobs()
-        journal, task_id = self._context.journal, self._task.id
-        await journal.rest(task_id, suspended.waits, pause=suspended.pause)
-        windows = (await journal.control(task_id)).policy.windows
-        if suspended.waits.kind is WaitKind.WINDOW and open_at(windows, self._context.clock.now()):
-            await journal.mark_active(task_id)  # someone has changed them meanwhile
-        return TaskStatus.RUNNING
-
-    async def _end(self, status: TaskStatus, *account: str) -> TaskStatus:
-        at = self._context.clock.now()
-        await self._context.journal.end_task(self._task.id, status, "; ".join(account), at, last_step=self._last.ended)
-        return status
-
-    async def end_spares(self) -> tuple[str, ...]:
-        """Evacuate and remove all spare nodes. Return a line for each that has to stay, with the reason."""
-        ctx = self._step_context(self._task.plan.nodes[0], SubStep.DATA_MIGRATION)
-        return await end_spares(ctx, self._retry, self._hold, self._last.report_spare)
-
-    async def _restore(self, *, timeout_s: float) -> tuple[str, ...]:
-        """Restore cluster settings and the load balancer. What fails stays in the undo log; the runner tries again."""
-        context = self._context
-        restore = partial(restore_cluster, self._undo_log, context.engine, context.clock, timeout_s, self._last.report)
-        notes: tuple[str, ...] = ()
-        try:
-            notes = await self._retry(partial(restore, balancing=self._task.plan.balancing))
-        except EngineError as error:
-            notes = (f"settings are not restored yet ({error.message}); Shardlift tries again",)
-        try:
-            return *notes, *await self._retry(context.load_balancer.restore)
-        except EngineError as error:
-            return *notes, f"nodes are not back in the load balancer yet ({error.message}); Shardlift tries again"
-
-    # what sub-steps need
-
-    def _done_nodes(self) -> list[str]:
-        return [name for name in self._task.total if self._done(name, SubStep.TASK_STATUS_UPDATE)]
-
-    def _done(self, node: str, step: SubStep) -> bool:
-        return self._rows[node, step].status is StepStatus.SUCCESS
-
-    async def _count_recoveries(self) -> None:
-        seen = await self._context.engine.recoveries()
-        mine = [(one.key, one.bytes) for one in seen if one.started_at_ms >= self._since_ms]
-        if mine:
-            await self._context.journal.add_recoveries(self._task.id, mine)
-
-    async def _relocate(self, plan: NodePlan, address: str) -> None:
-        moved = self._context.relocated(plan.name, address, plan.host)
-        await self._context.journal.node_moved(moved.node(plan.name), moved.access)
-        self._relocated = True
-
-    def _step_context(self, plan: NodePlan, step: SubStep) -> StepContext:
-        context, task_id = self._context, self._task.id
-
-        async def report(progress: Mapping[str, object]) -> None:
-            await context.journal.progress(task_id, plan.name, step, progress)
-            if "shards_left" in progress and context.clock.elapsed_s() >= self._count_at_s:
-                self._count_at_s = context.clock.elapsed_s() + _COUNT_S
-                with suppress(EngineError):
-                    await self._count_recoveries()
-
-        async def control() -> Control:
-            now = await context.journal.control(task_id)
-            begun = self._downtime.must_finish if self._downtime else self._resume_state.change_begun(plan.name)
-            return replace(now, aborting=False) if begun and step <= SubStep.NODE_SHUTDOWN else now
-
-        return StepContext(
-            task_id=task_id,
-            cluster=context.cluster,
-            node=context.cluster.node(plan.name),
-            plan=plan,
-            strategy=self._task.strategy,
-            image=context.image,
-            settings=context.settings,
-            clock=context.clock,
-            engine=context.engine,
-            hosts=context.hosts,
-            undo_log=self._undo_log,
-            load_balancer=context.load_balancer,
-            evidence_of=lambda earlier: self._rows[plan.name, earlier].evidence,
-            report=report,
-            count_recoveries=self._count_recoveries,
-            control=control,
-            check_lease=context.journal.lease.check,
-            relocate=partial(self._relocate, plan),
-            policy=self._task.policy,
-            also_away=self._also_away[plan.name],
-            other_program=program_in(self._rows[plan.name, step].progress),
-            restarts=self._task.kind is TaskKind.REBOOTING,
-            rejects=self._rejects,
-            upgraded_batches=self._batches[: self._number[plan.name]],
-        )

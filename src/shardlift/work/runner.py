@@ -15,9 +15,11 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import DriverError, EngineError, ShardliftError, UsageError
 from shardlift.execution.backend import Backend
 from shardlift.execution.context import ClusterContext, StepFailedError
-from shardlift.execution.executor import Event, Executor, RelocatedError
+from shardlift.execution.executor import Event, Executor
 from shardlift.execution.kept_files import free_kept_files
 from shardlift.execution.load_balancer import ClusterLoadBalancer
+from shardlift.execution.task_end import TaskEnd
+from shardlift.execution.task_run import RelocatedError, TaskRun
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import Cluster, Task, TaskKind, TaskStatus, Wait, WaitKind
 from shardlift.model.job import JobKind
@@ -282,7 +284,7 @@ class Runner:
             task = await self._store.task(change.task_id)
             if _may_be_retried(task):
                 continue
-            left = await Executor(await self._context(cluster, journal, engine, task), task).end_spares()
+            left = await TaskEnd(TaskRun(await self._context(cluster, journal, engine, task), task)).end_spares()
             if left:
                 return left
         return ()

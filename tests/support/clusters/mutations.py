@@ -247,9 +247,9 @@ def interrupted_step_is_done() -> Iterator[None]:
 
     def init(self: Executor, *args: Any, **more: Any) -> None:
         real(self, *args, **more)
-        for key, row in self._rows.items():
+        for key, row in self._run.rows.items():
             if row.status is StepStatus.RUNNING:
-                self._rows[key] = type(row)(
+                self._run.rows[key] = type(row)(
                     row.task_id, row.node, row.order, row.name, StepStatus.SUCCESS, row.desc, row.attempts
                 )
 

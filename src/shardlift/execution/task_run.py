@@ -1,0 +1,166 @@
+"""One run of one task: what its executor, its sub-steps and its end share."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import TypeVar
+
+import structlog
+
+from shardlift.errors import EngineError
+from shardlift.execution.cluster_settings import hold_cluster
+from shardlift.execution.context import (
+    ClusterContext,
+    StepContext,
+)
+from shardlift.execution.downtime.state import Downtime
+from shardlift.execution.host_work.by_program import program_in
+from shardlift.execution.last_step import rows_of
+from shardlift.execution.nodes.resume_state import ResumeState
+from shardlift.execution.undo_log import UndoLog
+from shardlift.model import (
+    EXCLUDE_NAME,
+    NodePlan,
+    StepStatus,
+    SubStep,
+    Task,
+    TaskKind,
+)
+from shardlift.store.journal import Control
+
+_log = structlog.get_logger(__name__)
+_ENGINE_ATTEMPTS, _ENGINE_PAUSE_FIRST_S = 5, 0.5
+_LONG_S = 600.0  # after so much work, an error has nothing to do with the one before
+_COUNT_S = 300.0  # a copy can take hours, and only its bytes show that it has not stalled
+
+T = TypeVar("T")
+
+
+class RelocatedError(Exception):
+    """Another executor of the task continues: a node has another address now, or an abort has overtaken a rejection."""
+
+
+class Stop(Exception):  # noqa: N818  (it ends the run, but is no error of the program)
+    """A sub-step has failed, and the journal says so."""
+
+    def __init__(self, node: str, step: SubStep, message: str) -> None:
+        super().__init__(message)
+        self.node, self.step, self.message = node, step, message
+
+
+class TaskRun:
+    """`rows` follow the journal. `rejects`: see `StepContext`. `relocated`: a node has got another address."""
+
+    def __init__(self, context: ClusterContext, task: Task) -> None:
+        self.context = context
+        self.task = task
+        self.undo_log = UndoLog(context.journal, context.engine, task.id)
+        self.rows = rows_of(task)
+        self.downtime = Downtime(context, task, self.rows) if task.plan.downtime else None
+        self.rejects = task.plan.undoes if task.kind is TaskKind.REJECTING else None
+        self.resume_state = ResumeState(
+            task.id,
+            context.cluster,
+            context.hosts,
+            context.engine,
+            context.journal,
+            self.rows,
+            context.image,
+            task.policy.operated,
+        )
+        self._also_away = {
+            node.name: frozenset(other.name for other in batch if other is not node) | node.spares_away
+            for batch in task.plan.batches
+            for node in batch
+        }
+        self._batches = tuple(frozenset(node.name for node in batch) for batch in task.plan.batches)
+        self._number = {name: number for number, batch in enumerate(self._batches) for name in batch}
+        self.relocated = False
+        self._since_ms = int(task.created_at.timestamp() * 1000)
+        self._count_at_s = context.clock.elapsed_s() + _COUNT_S
+
+    async def retry(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Repeat the work if the cluster does not answer. Sub-steps are safe to repeat, and nodes come back."""
+        clock, failed = self.context.clock, 0
+        while True:  # it ends by itself, or fails too often
+            begun_s = clock.elapsed_s()
+            try:
+                return await work()
+            except EngineError as error:
+                failed = 1 if clock.elapsed_s() - begun_s > _LONG_S else failed + 1
+                if failed == _ENGINE_ATTEMPTS:
+                    raise
+                _log.info("the cluster did not answer, trying again", task=self.task.id, error=error.message)
+            await clock.sleep(_ENGINE_PAUSE_FIRST_S * 2 ** (failed - 1))
+
+    async def hold(self) -> None:
+        """Set the cluster settings that hold for the length of the task."""
+        await hold_cluster(self.undo_log, self.context.engine, self.task.plan)
+        canary = next((node for node in self.task.plan.nodes if node.canary and node.drained), None)
+        if canary is None or (await self.context.journal.control(self.task.id)).approved:
+            return
+        if self.done(canary.name, SubStep.DATA_MIGRATION) and not self.done(canary.name, SubStep.CLUSTER_REJOIN):
+            # If the task failed before this retry, Shardlift removed the exclusion with all other settings.
+            await self.undo_log.add_token(EXCLUDE_NAME, canary.name)
+
+    def done_nodes(self) -> list[str]:
+        return [name for name in self.task.total if self.done(name, SubStep.TASK_STATUS_UPDATE)]
+
+    def done(self, node: str, step: SubStep) -> bool:
+        return self.rows[node, step].status is StepStatus.SUCCESS
+
+    async def count_recoveries(self) -> None:
+        seen = await self.context.engine.recoveries()
+        mine = [(one.key, one.bytes) for one in seen if one.started_at_ms >= self._since_ms]
+        if mine:
+            await self.context.journal.add_recoveries(self.task.id, mine)
+
+    async def relocate(self, plan: NodePlan, address: str) -> None:
+        moved = self.context.relocated(plan.name, address, plan.host)
+        await self.context.journal.node_moved(moved.node(plan.name), moved.access)
+        self.relocated = True
+
+    def step_context(self, plan: NodePlan, step: SubStep) -> StepContext:
+        context, task_id = self.context, self.task.id
+
+        async def report(progress: Mapping[str, object]) -> None:
+            await context.journal.progress(task_id, plan.name, step, progress)
+            if "shards_left" in progress and context.clock.elapsed_s() >= self._count_at_s:
+                self._count_at_s = context.clock.elapsed_s() + _COUNT_S
+                with suppress(EngineError):
+                    await self.count_recoveries()
+
+        async def control() -> Control:
+            now = await context.journal.control(task_id)
+            begun = self.downtime.must_finish if self.downtime else self.resume_state.change_begun(plan.name)
+            return replace(now, aborting=False) if begun and step <= SubStep.NODE_SHUTDOWN else now
+
+        return StepContext(
+            task_id=task_id,
+            cluster=context.cluster,
+            node=context.cluster.node(plan.name),
+            plan=plan,
+            strategy=self.task.strategy,
+            image=context.image,
+            settings=context.settings,
+            clock=context.clock,
+            engine=context.engine,
+            hosts=context.hosts,
+            undo_log=self.undo_log,
+            load_balancer=context.load_balancer,
+            evidence_of=lambda earlier: self.rows[plan.name, earlier].evidence,
+            report=report,
+            count_recoveries=self.count_recoveries,
+            control=control,
+            check_lease=context.journal.lease.check,
+            relocate=partial(self.relocate, plan),
+            policy=self.task.policy,
+            also_away=self._also_away[plan.name],
+            other_program=program_in(self.rows[plan.name, step].progress),
+            restarts=self.task.kind is TaskKind.REBOOTING,
+            rejects=self.rejects,
+            upgraded_batches=self._batches[: self._number[plan.name]],
+        )
