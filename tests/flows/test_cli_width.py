@@ -63,7 +63,7 @@ SCRIPTS = {
         0 status NAME
         2 task rollback NAME
         0 task rollback NAME --yes --watch
-        0 fault add NAME no-start --node 2
+        0 fault add NAME step --order 9
         1 upgrade NAME --to 3.4 --downtime --watch
         0 status
         0 task list NAME

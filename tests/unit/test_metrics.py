@@ -91,7 +91,7 @@ async def test_a_scrape_needs_a_token(world: World) -> None:
 async def test_each_alert_asks_for_metrics_that_a_scrape_has(world: World) -> None:
     known = {family.name for family in text_string_to_metric_families(await text_of(world, world.mine.token))}
     asked = set(re.findall(r"shardlift_\w+", RULES.read_text("utf-8")))
-    assert len(asked) == 6
+    assert len(asked) == 7
     assert asked <= known
 
 
@@ -100,6 +100,7 @@ def test_each_state_of_a_task_that_an_alert_names_exists() -> None:
     cases = {
         "running": task,
         "failed": replace(task, status=TaskStatus.FAILED),
+        "returned": replace(task, status=TaskStatus.SUCCESS, plan=replace(task.plan, automatic=True)),
         "paused": replace(task, between_nodes=Wait(WaitKind.PAUSE, "an operator to resume it")),
         "waits_for_approval": replace(task, between_nodes=Wait(WaitKind.APPROVAL, "approval")),
         "waits_for_person": replace(task, between_nodes=Wait(WaitKind.HOST, "the host")),
@@ -113,5 +114,5 @@ def test_each_state_of_a_task_that_an_alert_names_exists() -> None:
 def test_the_guide_explains_each_alert() -> None:
     guide = (ROOT / "docs/monitoring.md").read_text("utf-8")
     alerts = [line.split()[-1] for line in RULES.read_text("utf-8").splitlines() if "- alert:" in line]
-    assert len(alerts) == 7
+    assert len(alerts) == 9
     assert all(f"`{alert}`" in guide for alert in alerts)

@@ -48,7 +48,7 @@ def _work(one: Standing, may_act: bool) -> tuple[str, str]:
         return "", f"Continues by itself; {step}" if path.begun else "Begins by itself"
     if task is None or one.phase is Phase.INCOMPLETE:
         return "Is not complete:", "its creation or deletion runs, or has broken off"
-    node, left_s = named(task.shown_node or ""), ends_in_s(one)
+    node, left_s = named(one.failure.node if one.failure else task.shown_node or ""), ends_in_s(one)
     runs, goes_on = at_work(one).capitalize(), "Continues" if task.begun_at else "Begins"
     if left_s is not None:
         runs = text("{}, done in {} ({})", runs, about(left_s), when(one.now + timedelta(seconds=left_s), one.now))
@@ -84,6 +84,6 @@ def _idle(one: Standing) -> str:
         return text("{}: {} missing{}", health.status.capitalize(), missing, kept and text("; keeps {}", kept))
     if kept:
         return text("Keeps {}", kept)
-    if one.task is not None and one.task.plan.automatic and one.phase is Phase.DONE:
+    if one.has_returned:
         return f"Its upgrade has failed, and it has returned to {one.cluster.version}"
     return "Up to date" if one.newer is None else f"{one.newer.version} is available"

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
-from shardlift.model import StepRow, SubStep
+from shardlift.model import StepRow, StepStatus, SubStep, Task
 from shardlift.model.task import cause_from
 from shardlift.summary.wording import cut
 
 _LOG_LINES = 12
+
+
+def first_failure(task: Task | None) -> StepRow | None:
+    """Return the sub-step that has failed first. In a batch, those of other nodes may only follow from it."""
+    failed = [row for row in task.steps if row.status is StepStatus.FAILED] if task else []
+    return min(failed, key=lambda row: (row.end is None, row.end), default=None)
 
 
 def cause_of(row: StepRow) -> str:

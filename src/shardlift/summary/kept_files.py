@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from shardlift.model import Kept, StepStatus, TaskKind, TaskStatus
+from shardlift.model import Kept, TaskKind, TaskStatus
 from shardlift.summary.data import Action, ActionKind, Fact, Step
-from shardlift.summary.failure import cause_of
+from shardlift.summary.failure import cause_of, first_failure
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
 from shardlift.summary.wording import joined, message, named, sentence, size, text, when
@@ -48,8 +48,7 @@ def kept_fact(standing: Standing) -> Fact | None:
 
 def why_returned(standing: Standing) -> str:
     """Return why Shardlift has begun a rollback by itself."""
-    rows = () if standing.undone is None else standing.undone.steps
-    row = next((one for one in rows if one.status is StepStatus.FAILED), None)
+    row = first_failure(standing.undone)
     where = text(" at {}: {}", named(row.node), message(sentence(cause_of(row)))) if row else "."
     return text("Its upgrade has failed{} {}", where, NOTHING_LOST)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 
 from shardlift.model import Health, Task, TaskKind, TaskStatus
@@ -12,6 +13,7 @@ from shardlift.summary.of_task import result_of
 from shardlift.summary.standing import Standing, last_turn
 from shardlift.summary.wording import NOUNS, count, release, some, span
 
+_OFFER = re.compile(r"; `shardlift task rollback [^;]{1,200}")  # the summary has that, too
 _COUNTED = frozenset({TaskKind.UPGRADING, TaskKind.ROLLING_BACK})
 
 
@@ -81,7 +83,7 @@ def _notes(standing: Standing, task: Task) -> str:
     if standing.undone_by is not None and task.status is not TaskStatus.SUCCESS:
         return ""  # the summary says how it was turned round
     cause = f"{row.node}, sub-step {row.order} ({row.name}): {row.evidence.get('error')}" if row else ""
-    return said.removeprefix(cause).removeprefix("; ")
+    return _OFFER.sub("", said.removeprefix(cause).removeprefix("; "))
 
 
 def _result(standing: Standing, task: Task) -> str:

@@ -22,12 +22,15 @@ def headline(standings: Sequence[Standing], *, may_act: bool) -> str:
         (states[State.RUNNING] + states[State.WAITING], "is in work", "are in work"),
         (states[State.UNKNOWN], "has not answered yet", "have not answered yet"),
     )
-    for kinds in (urgent, calm):
+    returned, keeping = sum(one.has_returned for one in standings), sum(bool(one.cluster.kept) for one in standings)
+    to_know = (
+        (returned, "has returned from a failed upgrade", "have returned from a failed upgrade"),
+        (keeping, "keeps files for a rollback", "keep files for a rollback"),
+    )
+    for kinds in (urgent, calm, to_know):
         if parts := [(number, one if number == 1 else many) for number, one, many in kinds if number]:
             first = f"{parts[0][0]} of {count(total, 'cluster')} {parts[0][1]}"
             return ", and ".join((first, *(f"{number} {words}" for number, words in parts[1:])))
-    if keeping := sum(one.cluster.kept is not None for one in standings):
-        return f"{keeping} of {count(total, 'cluster')} {'keeps' if keeping == 1 else 'keep'} files for a rollback"
     if total <= 1:
         return "Your cluster needs nothing" if total else "Shardlift knows no cluster yet"
     newer = states[State.UPGRADABLE]
@@ -37,8 +40,7 @@ def headline(standings: Sequence[Standing], *, may_act: bool) -> str:
 def needs_nothing(one: Standing) -> bool:
     """Return whether a list may count the cluster instead of naming it."""
     green = one.seen.health is not None and one.seen.health.status is Health.GREEN
-    returned = one.task is not None and one.task.plan.automatic
-    news = one.is_mixed or returned or one.cluster.kept is not None
+    news = one.is_mixed or one.has_returned or one.cluster.kept is not None
     return one.state in {State.UPGRADABLE, State.OK} and green and not news
 
 

@@ -56,7 +56,7 @@ _RESULTS = {
     TaskKind.REPLACING: "has replaced {}",
     TaskKind.REBOOTING: "has restarted {}",
 }
-_HOSTS_MAX = 3
+_HOSTS_MAX, _LATE_S = 3, 60
 _COMMAND = re.compile(r"`([^`]+)`")
 
 
@@ -78,12 +78,14 @@ def ends_in_s(standing: Standing) -> float | None:
 
 
 def back_soon(standing: Standing) -> str:
-    """Return `, and should be back in about 2 minutes`. Empty if the plan does not say it, or it takes longer."""
+    """Return `, and should be back in about 2 minutes`. Empty if the plan does not say it."""
     task = standing.task
     if task is None or task.plan.downtime_s is None or task.policy.by_hand or standing.phase is not Phase.RUNS:
         return ""
     left_s = task.plan.downtime_s - (standing.now - (down_since(task) or standing.now)).total_seconds()
-    return text(", and should be back in {}", about(left_s)) if left_s > 0 else ""
+    if left_s > 0:
+        return text(", and should be back in {}", about(left_s))
+    return text(", but {} longer than expected", roughly(-left_s)) if -left_s >= _LATE_S else ""
 
 
 def result_of(standing: Standing) -> str:
@@ -108,7 +110,9 @@ def at_work(standing: Standing) -> str:
     if standing.task.kind is TaskKind.REJECTING:
         return f"returns the canary {standing.task.total[0]} to its old version"
     if standing.task.plan.downtime:
-        return f"{'ends' if back_at(standing.task) else 'gets ready for'} its {NOUNS[standing.task.kind]}"
+        return (
+            f"{'is back, and finishes' if back_at(standing.task) else 'gets ready for'} its {NOUNS[standing.task.kind]}"
+        )
     return f"{_VERBS[standing.task.kind]} node {min(len(standing.done) + 1, total)} of {total}"
 
 
@@ -495,7 +499,8 @@ class _Teller:
         if refused is not None and (refused or series.is_whole):
             result += f". Nodes refused {count(refused, 'request')}" if refused else ". No request was refused"
         by, ended = next((one for one in reversed(self.records) if one.accepted), None), task.ended_at or standing.now
-        who = by.who if by is not None and by.begins else "Shardlift"
+        nobody = "An operator" if task.kind is TaskKind.REJECTING else "Shardlift"  # the upgrade has that record
+        who = by.who if by is not None and by.begins else nobody
         detail = text(
             "{} started the {} {}. It ended {}.",
             who,

@@ -9,6 +9,7 @@ from shardlift.summary.data import AuditRecord, State, Step, Summary
 from shardlift.summary.facts import version
 from shardlift.summary.failure import around_cause, cause_of, what_failed, whole_cause
 from shardlift.summary.kept_files import NOTHING_LOST
+from shardlift.summary.of_cluster import check_upgrade
 from shardlift.summary.standing import Standing
 from shardlift.summary.wording import NOUNS, at_time, joined, message, named, sentence, some, text
 from shardlift.text.printed import command
@@ -29,7 +30,10 @@ def undone_summary(
         detail: str = text("{} rejected it {}.", rejected.who if rejected else "Someone", began)
     else:
         detail = NOTHING_LOST if back.plan.automatic else text("The rollback to {} began {}.", old, began)
-    state, steps = (State.TROUBLE, remedies) if back.plan.automatic else (State.UNKNOWN, ())
+    state, steps = State.TROUBLE if back.plan.automatic else State.UNKNOWN, tuple[Step, ...]()
+    if back.plan.automatic and back.status is TaskStatus.SUCCESS:
+        again = check_upgrade(standing.cluster, "Plan it again", standing.reference or task.image_id)
+        steps = (*remedies, Step("Then upgrade again", "Nobody can retry this task.", actions=(again,)))
     if back.status not in _RETURNS:
         see = command("shardlift task show {}", back.id)
         state, steps = State.TROUBLE, (Step(f"See why the {NOUNS[back.kind]} has not succeeded", command=see),)

@@ -29,10 +29,12 @@ from shardlift.model.time_series import TimeSeries
 from shardlift.planning.estimates.eta import Eta, eta
 from shardlift.releases.packages import config_of, unit_of
 from shardlift.summary.data import State
+from shardlift.summary.failure import first_failure
 from shardlift.summary.phase import Phase, away_nodes, phase_of
 from shardlift.watching.monitor import Reading
 
 _ELECTION = timedelta(seconds=30)  # while a node is away, a cluster may be without a master for a moment
+_NEWS = timedelta(days=1)
 _TURNS = (SubStep.NODE_SHUTDOWN, SubStep.CLUSTER_REJOIN)
 
 
@@ -142,6 +144,13 @@ class Standing:
         return in_downtime(self.task)
 
     @property
+    def has_returned(self) -> bool:
+        """Return whether its upgrade has failed and rolled back by itself, so lately that a list must say it."""
+        task = self.task
+        ended = task.ended_at if task is not None and task.plan.automatic and self.phase is Phase.DONE else None
+        return ended is not None and self.now - ended < _NEWS
+
+    @property
     def is_mixed(self) -> bool:
         """Return whether its nodes run different releases."""
         return len({node.release for node in self.seen.nodes}) > 1
@@ -197,7 +206,7 @@ class Standing:
     @cached_property
     def failure(self) -> StepRow | None:
         """Return the sub-step that has failed."""
-        return next((row for row in self.task.steps if row.status is StepStatus.FAILED), None) if self.task else None
+        return first_failure(self.task)
 
     @cached_property
     def done(self) -> tuple[str, ...]:

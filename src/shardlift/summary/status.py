@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from shardlift.model import Health, NodeSeen, StepStatus, Task, TaskStatus
-from shardlift.model.task import NEW_IMAGE
+from shardlift.model import Health, NodeSeen, StepStatus, Task, TaskKind, TaskStatus
 from shardlift.planning.estimates.bytes_moved import evacuations
 from shardlift.summary.data import AuditRecord, Fact, State
 from shardlift.summary.facts import users, version
@@ -60,7 +59,7 @@ def facts(standing: Standing, records: Sequence[AuditRecord], *, of_task: bool) 
     if task is not None and (of_task or not standing.is_idle) and standing.phase not in _NO_TASK:
         first = next((one for one in reversed(records) if one.accepted), None)
         by = f" by {first.who}" if first is not None and first.begins else ""
-        changes = task.kind in NEW_IMAGE and standing.target is not None
+        changes = task.kind in {TaskKind.UPGRADING, TaskKind.ROLLING_BACK} and standing.target is not None
         what = f"{NOUNS[task.kind]} from {version(standing).answer}" if changes else NOUNS[task.kind]
         yield Fact("task", what, text("started {}{}", at_time(task.created_at, standing.now), by))
     if (path := standing.path) is not None and len(path.hops) > 1:

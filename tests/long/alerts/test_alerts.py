@@ -21,10 +21,10 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from shardlift.errors import EngineError
 from shardlift.execution.executor import Event
-from shardlift.model import Policy, SubStep, TaskStatus, Window
+from shardlift.model import Policy, Strategy, SubStep, TaskStatus, Window
 from shardlift.server.app import create_app
 from shardlift.trials.time import EPOCH
-from tests.support.clusters.worlds import Lab, once
+from tests.support.clusters.worlds import NEW, Lab, once
 
 VIRTUAL_TIME = True
 RULES = Path(__file__).parents[3] / "deploy/prometheus/alerts.yml"
@@ -50,6 +50,11 @@ class Prometheus:
                     await self._scrape(name)
             self._scrapes += 1
             await self._lab.clock.sleep(60 * EVERY_MIN)
+
+    async def miss(self, minutes: int) -> None:
+        """Let so long pass without a scrape."""
+        self._scrapes += minutes // EVERY_MIN
+        await self._lab.clock.sleep(60 * minutes)
 
     async def _scrape(self, name: str) -> None:
         app = self._servers[name]
@@ -163,6 +168,28 @@ async def test_a_failed_task_alerts(lab: Lab, prometheus: Prometheus) -> None:
     assert (await lab.drive()).status is TaskStatus.FAILED
     await prometheus.watch(HOUR_MIN)
     prometheus.assert_fires("ShardliftTaskFailed")
+
+
+async def test_an_upgrade_that_has_returned_alerts_for_a_day(lab: Lab, prometheus: Prometheus) -> None:
+    for node in lab.world.nodes.values():
+        node.fails_with = NEW.id
+    await lab.submit(Strategy.IN_PLACE, policy=Policy(downtime=True))
+    assert (await lab.drive()).plan.automatic
+    await prometheus.watch(HOUR_MIN)
+    prometheus.assert_fires("ShardliftUpgradeReturned")
+    await prometheus.miss(23 * HOUR_MIN)
+    await prometheus.watch(HOUR_MIN // 2)
+    prometheus.assert_fires()
+
+
+async def test_kept_files_alert_after_a_week(lab: Lab, prometheus: Prometheus) -> None:
+    await lab.finish(await lab.submit(Strategy.IN_PLACE, policy=Policy(downtime=True)))
+    await prometheus.miss(6 * 24 * HOUR_MIN)
+    await prometheus.watch(2 * HOUR_MIN)
+    prometheus.assert_fires()
+    await prometheus.miss(24 * HOUR_MIN)
+    await prometheus.watch(2 * HOUR_MIN)
+    prometheus.assert_fires("ShardliftFilesKeptTooLong")
 
 
 async def test_a_forgotten_setting_alerts(lab: Lab, prometheus: Prometheus) -> None:

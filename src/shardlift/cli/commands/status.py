@@ -6,10 +6,11 @@ from typing import Annotated
 
 import typer
 
-from shardlift.cli.connection.session import session_of
-from shardlift.cli.display.output import AsJson, print_json
+from shardlift.cli.connection.session import next_step, session_of
+from shardlift.cli.display.output import AsJson, print_json, say
 from shardlift.cli.display.status import print_all, print_cluster, say_who_works
 from shardlift.cli.options.completion import cluster_names
+from shardlift.text.printed import command
 
 
 def status(
@@ -34,6 +35,8 @@ def status(
         print_json(found)
     elif cluster is None:
         print_all(found)
+        for one in (one for one in found["clusters"] if one["now"]["away_nodes"] and not session.served()):
+            say(next_step(session, command("shardlift task watch {}", one["name"])))
     else:
         print_cluster(found, everything=everything)
         if found["task_id"] and found["summary"]["state"] in {"running", "waiting"}:

@@ -14,7 +14,6 @@ from shardlift.cli.display.output import print_table, stdout
 from shardlift.cli.display.status import NODES_MAX
 from shardlift.cli.display.summary import add_next_steps, add_summary, fields_of
 from shardlift.model import StepStatus, TaskKind, TaskStatus, WaitKind
-from shardlift.model.task import NEW_IMAGE
 from shardlift.summary.phase import PHASE_WORDS
 from shardlift.summary.wording import NOUNS
 from shardlift.text.printed import printable
@@ -44,7 +43,7 @@ def print_tasks(tasks: Sequence[Document], versions: Mapping[str, str]) -> None:
 
 def _title(task: Document, versions: Mapping[str, str]) -> str:
     noun = next((words for kind, words in NOUNS.items() if kind == task["kind"]), "task")
-    to = versions.get(task["image_id"]) if task["kind"] in NEW_IMAGE else None
+    to = versions.get(task["image_id"]) if task["kind"] in {TaskKind.UPGRADING, TaskKind.ROLLING_BACK} else None
     return f"{noun} to {to}" if to else noun
 
 

@@ -1,0 +1,60 @@
+"""`task rollback` and `task finalize` without a server, and `--watch` of an upgrade that returns by itself."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from tests.support.terminal import logged
+
+Call = Callable[..., tuple[int, Any, str]]
+UPGRADE = ("upgrade", "shop", "--to", "3.4", "--downtime", "--watch")
+
+
+@pytest.fixture
+def shop(shardlift: Call) -> Call:
+    options = "--image opensearch:2.19.4 --driver sim --nodes 1 --data 1MiB --indices 1 --speed 5000"
+    assert shardlift("cluster", "create", "shop", *options.split())[0] == 0
+    return shardlift
+
+
+def test_a_rollback_needs_the_name_or_yes(shop: Call, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert shop(*UPGRADE)[0] == 0
+    code, out, err = shop("task", "rollback", "shop")
+    assert (code, out, err.count("error:")) == (2, "", 1)
+    assert "passwords" in err
+    assert "`shardlift task rollback shop --yes`" in err
+
+    monkeypatch.setattr("shardlift.cli.commands.way_back.at_terminal", lambda: True)
+    monkeypatch.setattr("sys.stdin", io.StringIO("y\nshop\n"))
+    code, _, err = shop("task", "rollback", "shop")
+    assert (code, "will be lost" in err, "own login" in err, "nothing was changed" in err) == (2, True, True, True)
+    code, _, err = shop("task", "rollback", "shop", "--watch")
+    assert code == 0, err
+    assert logged(err)[-1].startswith("shop runs OpenSearch 2.19.4 again")
+    assert shop("task", "list", "shop")[1].splitlines()[-1].endswith("rolled back")
+    code, refused, _ = shop("task", "rollback", "shop", "--yes", "--json")
+    assert (code, "has rolled back already" in refused["message"]) == (3, True)
+
+
+def test_status_reminds_of_kept_files_until_finalize(shop: Call) -> None:
+    assert shop(*UPGRADE)[0] == 0
+    assert {"  shardlift task finalize shop", "  shardlift task rollback shop"} < {
+        *shop("status", "shop")[1].splitlines()
+    }
+    kept = shop("cluster", "show", "shop", "--json")[1]["kept"]
+    code, done, _ = shop("task", "finalize", "shop", "--json")
+    assert (code, done["kept"], done["left"]) == (0, kept, [])
+    assert "rollback" not in shop("status", "shop")[1]
+
+
+def test_watch_follows_the_automatic_rollback_and_ends_as_a_failure(shop: Call) -> None:
+    assert shop("fault", "add", "shop", "step", "--order", "9", "--message", "no such plugin")[0] == 0
+    code, task, err = shop(*UPGRADE, "--json")
+    assert (code, task["kind"], task["status"]) == (1, "UPGRADING", "FAILED")
+    assert "back with 2.19.4" in err
+    assert logged(err)[-1].endswith("has failed, and the cluster has returned to 2.19.4 by itself.")
+    assert ("no such plugin" in err, "task retry" in err) == (True, False)
