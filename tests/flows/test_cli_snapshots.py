@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from shardlift.cli.commands import snapshots
+
 
 def test_a_snapshot_is_taken_listed_and_deleted(books) -> None:
     code, out, _ = books("check", "books", "--to", "opensearch:3.4.0", "--backup-check")
@@ -21,3 +23,25 @@ def test_a_snapshot_is_taken_listed_and_deleted(books) -> None:
     code, _, err = books("snapshot", "create", "books", "--name", "nothing", "--indices", "data*, logs-*")
     assert (code, "no index matches data*,logs-*" in err) == (2, True)
     assert books("snapshot", "create", "films")[0] == 4
+
+
+def test_a_snapshot_is_restored_and_the_list_shows_how_that_stands(books, monkeypatch) -> None:
+    restore = ("snapshot", "restore", "books", "before", "--indices", "index-1,index-2")
+    assert books("snapshot", "create", "books", "--name", "before")[0] == 0
+    code, _, err = books(*restore)
+    assert (code, "index-1 is an index" in err) == (3, True)
+    code, out, _ = books(*restore, "--rename", "old-*")
+    assert (code, "books has restored 2 indices from the snapshot before." in out) == (0, True)
+    assert "old-index-1, old-index-2" in out
+    code, begun, _ = books(*restore, "--rename", "*-again", "--no-wait", "--json")
+    assert (code, begun["status"], begun["indices"]["index-2"]) == (0, "RUNNING", "index-2-again")
+    assert "4 indices from the snapshot before" in books("snapshot", "list", "books")[1]
+
+    def interrupt(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(snapshots, "followed", interrupt)
+    code, _, err = books(*restore, "--rename", "third-*")
+    assert (code, "the engine continues the restore" in err) == (130, True)
+    (standing,) = books("snapshot", "list", "books", "--json")[1]["restores"]
+    assert len(standing["indices"]) == 6

@@ -29,6 +29,8 @@ SCRIPTS = {
         0 replace NAME NAME-ess-esn-1-1 --check
         0 migrate NAME --from west-1a --to west-1d --check
         0 snapshot create NAME --name before-the-upgrade-of-the-warehouses
+        3 snapshot restore NAME before-the-upgrade-of-the-warehouses
+        0 snapshot restore NAME before-the-upgrade-of-the-warehouses --rename as-it-was-before-the-upgrade-*
         0 snapshot list NAME
         0 snapshot delete NAME before-the-upgrade-of-the-warehouses
         0 fault add NAME no-start --node 2

@@ -16,13 +16,22 @@ from pathlib import Path
 
 import pytest
 from huaweicloudsdkcore.auth.credentials import BasicCredentials
-from huaweicloudsdkcore.exceptions.exceptions import ServerResponseException
-from huaweicloudsdkcss.v1 import CreateSnapshotReq, CreateSnapshotRequest, CssClient, UpgradeDetailRequest
+from huaweicloudsdkcore.exceptions.exceptions import ClientRequestException, ServerResponseException
+from huaweicloudsdkcss.v1 import (
+    CreateSnapshotReq,
+    CreateSnapshotRequest,
+    CssClient,
+    ListSnapshotsRequest,
+    RestoreSnapshotReq,
+    RestoreSnapshotRequest,
+    UpgradeDetailRequest,
+)
 
 from shardlift.cli.main import run
 from shardlift.emulator.homes import temporary_home
 from shardlift.emulator.testing import Emulator, emulator
 from shardlift.errors import ShardliftError, UsageError
+from tests.support.api.running_server import until
 
 
 def sdk(css) -> CssClient:
@@ -265,3 +274,21 @@ def read_document(lines) -> str:
         if line == "}\n":
             return text
     raise AssertionError(f"no document: {text}")
+
+
+def test_the_sdk_restores_a_snapshot_under_new_names(css) -> None:
+    css.reset()
+    client, cluster = sdk(css), css.cluster_id
+    made = client.create_snapshot(CreateSnapshotRequest(cluster, CreateSnapshotReq("to-restore"))).backup
+
+    def newest():
+        return client.list_snapshots(ListSnapshotsRequest(cluster)).backups[0]
+
+    assert until(newest, lambda one: one.status == "COMPLETED").restore_status == ""
+    with pytest.raises(ClientRequestException, match="overwrites nothing"):
+        client.restore_snapshot(RestoreSnapshotRequest(cluster, made.id, RestoreSnapshotReq(cluster)))
+    body = RestoreSnapshotReq(cluster, "index-1", "(.+)", "restored_$1", replace_exist_indices=False)
+    assert client.restore_snapshot(RestoreSnapshotRequest(cluster, made.id, body)).status_code == 201
+    assert until(newest, lambda one: one.restore_status != "restoring").restore_status == "success"
+    assert "restored_index-1" in css.call("GET", f"/api/v1/clusters/{cluster}/restores")["indices"]
+    css.reset()

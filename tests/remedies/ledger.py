@@ -83,7 +83,7 @@ LEDGER: dict[str, Tried | Untried] = {
     "zones.zone_ceiling": Tried(1),
     # Requests of rebuilds, tasks and the runbook
     "clusters.role": Tried(
-        3, "long/engines/test_roles.py::test_the_printed_requests_make_a_user_that_may_read_but_not_write"
+        4, "long/engines/test_roles.py::test_the_printed_requests_make_a_user_that_may_read_but_not_write"
     ),
     "note._requests": Tried(
         2,

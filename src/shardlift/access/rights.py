@@ -50,7 +50,7 @@ class Right(Enum):
     OPEN_PAGE = Level.PROJECT, "open the rest of the page"
     RUN_TASKS = Level.PROJECT, "run tasks"
     REPAIR = Level.PROJECT, "repair clusters"
-    TAKE_SNAPSHOTS = Level.PROJECT, "take and delete snapshots"
+    TAKE_SNAPSHOTS = Level.PROJECT, "take, restore and delete snapshots"
     ADD_FAULTS = Level.PROJECT, "add faults"
     MANAGE_PROJECTS = Level.ADMINISTRATOR, "manage projects, keys and agencies"
     CREATE_CLUSTERS = Level.ADMINISTRATOR, "create and delete local clusters"

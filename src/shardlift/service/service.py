@@ -90,6 +90,7 @@ from shardlift.work.checking.check import check_intent, check_rules, require_che
 from shardlift.work.checking.earlier_tasks import with_usual_time
 from shardlift.work.checking.reports import CheckReport
 from shardlift.work.checking.threads import in_thread_if_large
+from shardlift.work.restores import Restores
 from shardlift.work.snapshots import Snapshots
 
 if TYPE_CHECKING:
@@ -140,6 +141,7 @@ class Service:
         self.admission = Admission(self.store, self.leases, backend, settings, clock, self.activities)
         self.rebuilder = IndexRebuilder(self.store, backend, clock)
         self.snapshots = Snapshots(SnapshotStore(database), self.store, backend, clock, self.leases.held)
+        self.restores = Restores(self.store, backend, self.leases.held)
         self.upgrade_paths = UpgradePaths(
             self.store,
             backend,

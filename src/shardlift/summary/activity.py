@@ -43,6 +43,7 @@ _REQUESTS = {
     "rebuild old indices": "cluster.reindex begin_reindex rebuild",
     "write a runbook": "write_runbook",
     "take a snapshot": "snapshot.create take_snapshot",
+    "restore a snapshot": "snapshot.restore restore_snapshot",
     "delete a snapshot": "snapshot.delete delete_snapshot remove_snapshot",
     "stop a snapshot": "stop_snapshot",
     "change the snapshot policy": "snapshot.policy",

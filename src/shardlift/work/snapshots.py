@@ -11,7 +11,7 @@ import asyncio
 import re
 import uuid
 from collections.abc import AsyncIterator, Collection, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import timedelta
 
 import structlog
@@ -97,7 +97,7 @@ class Snapshots:
         _check("name", name, _NAME, "use 4 to 64 lowercase letters, digits, - or _, beginning with a letter")
         _check("description", description, _DESCRIPTION, "use up to 256 characters, but none of !<>=&\"'\\")
         indices = ",".join(listed(indices))
-        _check_indices(indices)
+        check_indices(indices)
         note("snapshot.create", subject=name)
         async with self._acting(cluster) as (engine, lease):
             return await self._create(lease, cluster, engine, name, Note(description), indices=indices)
@@ -116,19 +116,9 @@ class Snapshots:
         """
         note("snapshot.delete", project_id=cluster.project_id, cluster_id=cluster.id)
         async with self._acting(cluster) as (engine, lease):
-            known = await self._list(cluster, engine, ())
-            found = [one for one in known if ref in {one.id, one.seen.name}]
-            found = found or [one for one in known if one.id == spelled(ref)]
-            if not found:
-                hint = did_you_mean(ref, [one.seen.name for one in known])
-                raise NotFoundError(
-                    f"cluster {cluster.name} has no snapshot {ref!r}",
-                    field="snapshot",
-                    value=ref,
-                    remedy=f"{hint}`{command('shardlift snapshot list {}', cluster.name)}` shows them",
-                )
-            note("snapshot.delete", subject=found[0].seen.name)
-            await _delete(lease, cluster, engine, found[:1])
+            found = _chosen(cluster, await self._list(cluster, engine, ()), ref)
+            note("snapshot.delete", subject=found.seen.name)
+            await _delete(lease, cluster, engine, [found])
 
     @needs(Right.TAKE_SNAPSHOTS)
     async def configure(self, cluster: Cluster, settings: SnapshotSettings, *, delete_automatic: bool = False) -> None:
@@ -301,14 +291,49 @@ class Snapshots:
         found = [_snapshot(cluster, one, none if one.foreign else notes.get(one.name, none)) for one in seen]
         return tuple(sorted(found, key=_started_s, reverse=True))
 
-    @asynccontextmanager
-    async def _acting(self, cluster: Cluster) -> AsyncIterator[tuple[Engine, Lease]]:
-        """The cluster's engine, with the right to change something. Raises BusyError when another has that right."""
-        require_free(cluster)
-        async with self._held(cluster.id) as lease:
-            require_free(await self._store.cluster(cluster.id))  # a task may have begun while we waited for the lease
-            async with self._backend.engine(cluster) as engine:
-                yield engine, lease
+    def _acting(self, cluster: Cluster) -> AbstractAsyncContextManager[tuple[Engine, Lease]]:
+        return acting(self._store, self._backend, self._held, cluster)
+
+
+@asynccontextmanager
+async def acting(store: Store, backend: Backend, held: Held, cluster: Cluster) -> AsyncIterator[tuple[Engine, Lease]]:
+    """The cluster's engine, with the right to change something. Raises BusyError when another has that right."""
+    require_free(cluster)
+    async with held(cluster.id) as lease:
+        require_free(await store.cluster(cluster.id))  # a task may have begun while we waited for the lease
+        async with backend.engine(cluster) as engine:
+            yield engine, lease
+
+
+async def own_snapshot(cluster: Cluster, engine: Engine, ref: str) -> tuple[str, SnapshotSeen]:
+    """Return the cluster's repository, and the details of its snapshot with this id or name. Raises NotFoundError."""
+    try:
+        repository = await _repository(cluster, engine)
+    except NoRepositoryError:
+        raise _unknown(cluster, (), ref) from None
+
+    async def read(detailed: Collection[str]) -> SnapshotSeen:
+        known = [_snapshot(cluster, one, Note()) for one in await engine.snapshots(repository, detailed)]
+        return _chosen(cluster, known, ref).seen
+
+    return repository, await read({(await read(())).name})
+
+
+def _chosen(cluster: Cluster, known: Sequence[Snapshot], ref: str) -> Snapshot:
+    found = [one for one in known if ref in {one.id, one.seen.name}] or [one for one in known if one.id == spelled(ref)]
+    if not found:
+        raise _unknown(cluster, known, ref)
+    return found[0]
+
+
+def _unknown(cluster: Cluster, known: Sequence[Snapshot], ref: str) -> NotFoundError:
+    hint = did_you_mean(ref, [one.seen.name for one in known])
+    return NotFoundError(
+        f"cluster {cluster.name} has no snapshot {ref!r}",
+        field="snapshot",
+        value=ref,
+        remedy=f"{hint}`{command('shardlift snapshot list {}', cluster.name)}` shows them",
+    )
 
 
 async def _delete(lease: Lease, cluster: Cluster, engine: Engine, snapshots: Sequence[Snapshot]) -> None:
@@ -371,7 +396,7 @@ def _check_settings(settings: SnapshotSettings) -> None:
     _check(
         "prefix", settings.prefix, _PREFIX, "use up to 32 lowercase letters, digits, - or _, beginning with a letter"
     )
-    _check_indices(settings.indices)
+    check_indices(settings.indices)
     if not 1 <= settings.keep_days <= _KEEP_DAYS_MAX:
         raise UsageError(
             "snapshots are kept for 1 to 90 days", field="keepday", value=settings.keep_days, remedy="choose from these"
@@ -391,7 +416,8 @@ def _check_settings(settings: SnapshotSettings) -> None:
         ) from None
 
 
-def _check_indices(indices: str) -> None:
+def check_indices(indices: str) -> None:
+    """Raise UsageError unless these are names and patterns, joined by commas."""
     if indices and not (len(indices) <= _INDICES_MAX and indices.isprintable() and _INDICES.fullmatch(indices)):
         raise UsageError(
             "these are not names of indices",

@@ -231,6 +231,9 @@ def test_other_work_by_clicks(site: Site, context: BrowserContext) -> None:
     page.locator("[aria-invalid]").fill("nightly")
     press(page, "Take a snapshot")
     expect(page.locator("tr", has_text="nightly")).to_contain_text("complete")
+    page.get_by_label("New names").fill("old-*")
+    press(page, "Restore")
+    expect(page.locator("#restores")).to_contain_text("books has restored")
     for link, result in (
         ("Restart nodes", "has restarted 6 nodes"),
         ("Replace a node", "has replaced 1 node"),
@@ -250,7 +253,8 @@ def test_other_work_by_clicks(site: Site, context: BrowserContext) -> None:
         expect(page.locator("#how")).to_be_visible()  # and not the browser's error for the answer to a POST
     assert {one["zone"] for one in site.ask("GET", "clusters/books")["nodes"]} == {"b", "c", "d"}
     follow(page, "Activity")
-    for action in ("Start nodes", "Take a snapshot", "Restart nodes", "Replace a node", "Move nodes to another zone"):
+    snapshots = ("Take a snapshot", "Restore a snapshot")
+    for action in ("Start nodes", *snapshots, "Restart nodes", "Replace a node", "Move nodes to another zone"):
         expect(page.locator("main")).to_contain_text(f"{action}: books")
     page.get_by_label("Only refused").check()
     press(page, "Show")

@@ -29,6 +29,7 @@ _ROUTES = {
         GET C/index_snapshots; GET C/index_snapshot/policy; GET C/vpcepservice/connections
         GET A/clusters; GET A/clusters/{cluster}; GET A/clusters/{cluster}/activities; GET A/clusters/{cluster}/targets
         GET A/clusters/{cluster}/tasks; GET A/clusters/{cluster}/route; GET A/clusters/{cluster}/spare-hosts
+        GET A/clusters/{cluster}/restores
         GET A/clusters/{cluster}/snapshots; GET A/clusters/{cluster}/events; GET A/groups/{group_id}
         GET A/tasks/{task_id}; GET A/tasks/{task_id}/plan; GET A/tasks/{task_id}/events
         GET A/status; GET A/clusters/{cluster}/status; GET A/tasks/{task_id}/status
@@ -66,11 +67,12 @@ _ROUTES = {
         POST A/tasks/{task_id}/rollback; POST A/tasks/{task_id}/rollback/checks
         GET /tasks/{task_id}/rollback; POST /tasks/{task_id}/rollback""",
     "repair clusters": "POST /clusters/{name}/start; POST /clusters/{name}/allocation",
-    "take and delete snapshots": """
+    "take, restore and delete snapshots": """
         POST C/index_snapshot; DELETE C/index_snapshot/{snapshot_id}; POST C/index_snapshot/policy
         POST C/index_snapshot/setting; POST C/index_snapshot/auto_setting; DELETE C/index_snapshots
         POST A/clusters/{cluster}/snapshots; DELETE A/clusters/{cluster}/snapshots/{snapshot}
-        POST /clusters/{name}/snapshots""",
+        POST C/index_snapshot/{snapshot_id}/restore; POST A/clusters/{cluster}/snapshots/{snapshot}/restore
+        POST /clusters/{name}/snapshots; POST /clusters/{name}/restore""",
     "add faults": "POST A/faults; DELETE A/faults; DELETE A/faults/{fault_id}",
     "manage projects, keys and agencies": """
         GET A/projects; POST A/projects; POST A/keys; POST A/keys/{ak}/rotate; DELETE A/keys/{ak}

@@ -25,7 +25,7 @@ from shardlift.errors import BusyError, NotFoundError, ShardliftError, UsageErro
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import EngineKind, InstanceType, Strategy
 from shardlift.model.values import listed
-from shardlift.text.printed import command
+from shardlift.text.printed import command, request
 from shardlift.text.readable import counted, main_roles, moment
 
 app = typer.Typer(no_args_is_help=True)
@@ -102,22 +102,30 @@ def create(
 def role(
     engine: Annotated[EngineKind, typer.Argument(help="Engine of the existing cluster.")],
     *,
-    upgrade: Annotated[bool, typer.Option("--upgrade", help="The role may upgrade the cluster, too.")] = False,
+    upgrade: Annotated[
+        bool, typer.Option("--upgrade", help="Also the rights for upgrades, rollbacks and restores.")
+    ] = False,
     as_json: AsJson = False,
 ) -> None:
     """Print the smallest role with which `shardlift check URL` can read a secured cluster, ready to paste."""
-    from shardlift.engine.roles import role_of  # noqa: PLC0415 - only this command needs it
+    from shardlift.engine.roles import role_of, way_back_role  # noqa: PLC0415 - only this command needs it
 
     found = role_of(engine, upgrades=upgrade)
     if as_json:
         print_json(found)
         return
-    text, login = json.dumps(found, indent=2), '{"password": "CHOOSE-ONE", "%s": ["shardlift"]}'
+    further = way_back_role(engine) if upgrade else None
+    roles = {"shardlift": found} | ({} if further is None else {"shardlift_way_back": further})
     if engine is EngineKind.OPENSEARCH:
-        api, user = "PUT _plugins/_security/api", f"internalusers/shardlift\n{login % 'opendistro_security_roles'}"
-        sys.stdout.write(f"{api}/roles/shardlift\n{text}\n\n{api}/{user}\n")
+        put_role = "PUT _plugins/_security/api/roles/{}"
+        put_user, key = "PUT _plugins/_security/api/internalusers/shardlift", "opendistro_security_roles"
     else:
-        sys.stdout.write(f"PUT _security/role/shardlift\n{text}\n\nPUT _security/user/shardlift\n{login % 'roles'}\n")
+        put_role, put_user, key = "PUT _security/role/{}", "PUT _security/user/shardlift", "roles"
+    for name, body in roles.items():
+        sys.stdout.write(f"{request(put_role, name)}\n{json.dumps(body, indent=2)}\n\n")
+    sys.stdout.write(f"{put_user}\n{json.dumps({'password': 'CHOOSE-ONE', key: [*roles]})}\n")
+    if further is not None:
+        say("only restores and rollbacks need the role shardlift_way_back, which may also write documents")
 
 
 @app.command("list")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Annotated
 
@@ -11,9 +12,10 @@ import typer
 from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import client_of
 from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.output import AsJson, print_json, print_table, stdout
+from shardlift.cli.display.output import AsJson, print_json, print_table, say, stdout
+from shardlift.cli.display.restores import followed, print_outcome, print_standings
 from shardlift.cli.options.common import ClusterRef
-from shardlift.errors import NotFoundError
+from shardlift.errors import NotFoundError, ShardliftError
 from shardlift.model import SnapshotState
 from shardlift.text.printed import command
 from shardlift.text.readable import counted, moment
@@ -21,6 +23,8 @@ from shardlift.text.readable import counted, moment
 app = typer.Typer(no_args_is_help=True)
 
 _LOOK_S = 1.0
+_INTERRUPTED = 130
+_ENDS = {"ok": "SUCCESS", "trouble": "FAILED"}
 _STATES: Mapping[str, str] = {SnapshotState.RUNNING: "in progress", SnapshotState.SUCCESS: "complete"}
 
 
@@ -53,14 +57,48 @@ def create(
 
 @app.command("list")
 def list_(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
-    """List the snapshots of a cluster, newest first."""
-    found = client_of(context).get("clusters", cluster, "snapshots")
+    """List the snapshots of a cluster, newest first, and how its restores stand."""
+    client, restores = client_of(context), None
+    found = client.get("clusters", cluster, "snapshots")
+    with suppress(ShardliftError):  # an older server has none
+        restores = client.get("clusters", cluster, "restores")["restores"]
     if as_json:
-        print_json(found)
+        print_json(found | {"restores": restores})
         return
     rows = [(one["name"], moment(one["started_at"]), len(one["indices"]), _state(one)) for one in found["snapshots"]]
     empty = f"no snapshots: `{command('shardlift snapshot create {}', cluster)}` takes one"
     print_table(["NAME", "STARTED", "INDICES", "STATE"], rows, empty=empty, drop=("INDICES",))
+    print_standings(cluster, restores or [])
+
+
+@app.command("restore")
+def restore(
+    context: typer.Context,
+    cluster: ClusterRef,
+    snapshot: Annotated[str, typer.Argument(help="Name or id of the snapshot.")],
+    *,
+    into: Annotated[str, typer.Option(help="Another cluster of the project that has the repository.")] = "",
+    indices: Annotated[str, typer.Option(help="Indices and data streams, such as '*,-logs-*'. By default all.")] = "",
+    rename: Annotated[str, typer.Option(help="New names, such as 'restored-*'. The star is the old name.")] = "",
+    no_wait: Annotated[bool, typer.Option("--no-wait", help="Return while the restore runs.")] = False,
+    as_json: AsJson = False,
+) -> None:
+    """Restore indices from a snapshot, and wait for their primaries. It overwrites nothing. Exit code 1 if it fails."""
+    client, body = client_of(context), {"into": into, "indices": indices, "rename": rename}
+    begun = client.post("clusters", cluster, "snapshots", snapshot, "restore", body=body)
+    try:
+        words = None if no_wait else followed(client, begun)
+    except KeyboardInterrupt:
+        shows = command("shardlift snapshot list {}", begun["cluster"])
+        say(f"the engine continues the restore; `{shows}` shows how it stands")
+        raise typer.Exit(_INTERRUPTED) from None
+    if as_json:
+        status = "RUNNING" if words is None else _ENDS[words.state]
+        print_json(begun | {"status": status, "problem": (words and words.advice) or None})
+    else:
+        print_outcome(begun, words)
+    if words is not None and words.advice:
+        raise typer.Exit(1)
 
 
 @app.command("delete")

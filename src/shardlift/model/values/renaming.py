@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from shardlift.model.values import WrongValueError
 
 _LENGTH_MAX = 255
-_TEXT = re.compile(r"[\w.+-]*")
+_TEXT = re.compile(r"[\w.-]*")
 _GROUPS = ("(.+)", "(.*)")
 
 
@@ -46,7 +46,7 @@ class Renaming:
         """Read a pattern such as `logs-(.+)`, and `old-$1`. A dot is only a dot. Raises WrongValueError."""
         if not pattern and not replacement:
             return cls()
-        inner = pattern.removeprefix("^").removesuffix("$").replace("\\.", ".").replace("\\+", "+")
+        inner = pattern.removeprefix("^").removesuffix("$").replace("\\.", ".")
         before, group, after = inner.partition(next((one for one in _GROUPS if one in inner), _GROUPS[0]))
         texts = before, after, replacement.replace("$1", "") if group else replacement
         if not (inner and replacement and len(inner + replacement) <= 2 * _LENGTH_MAX and all(map(_is_text, texts))):
@@ -60,7 +60,7 @@ class Renaming:
     @property
     def pattern(self) -> str:
         """The regular expression with which Java finds the same names as `apply`."""
-        before, after = (text.replace(".", "\\.").replace("+", "\\+") for text in (self.before, self.after))
+        before, after = (text.replace(".", "\\.") for text in (self.before, self.after))
         return f"{'^' * self.at_start}{before}{self.group}{after}{'$' * self.at_end}"
 
     def apply(self, name: str) -> str:

@@ -1,4 +1,4 @@
-"""The rule that a cluster can be restored from its snapshots."""
+"""The rules that a cluster can be restored from its snapshots."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from datetime import timedelta
 from shardlift.model import ADOPTED, SSH, EngineKind, Finding, Observation, TaskKind, Version
 from shardlift.model.backups import own_repository
 from shardlift.model.finding import FindingTag
+from shardlift.model.restore import RESTORE, ROLLBACK
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.text.printed import command, named, request
 from shardlift.text.readable import counted, some
@@ -78,6 +79,25 @@ def snapshot_needed(rule_input: RuleInput, without: str) -> Iterator[Finding]:
 def snapshot_option(rule_input: RuleInput) -> str:
     """Return the remedy that Shardlift takes a snapshot before the upgrade. Empty if it cannot."""
     return "add --snapshot, which takes one first" if _has_own_repository(rule_input) else ""
+
+
+def way_back_permitted(rule_input: RuleInput) -> Iterator[Finding]:
+    """The login of an adopted cluster with a repository may restore snapshots. The rule only warns.
+
+    With `--downtime`, the login may also register repositories, as a rollback must. OpenSearch cannot say what a login
+    may do. So the check asks it to restore and to unregister a name that nothing can have, and its logs show that.
+    """
+    lacking, engine = rule_input.seen.lacking or {}, rule_input.cluster.engine
+    harms = {RESTORE: "restore a snapshot"}
+    if rule_input.downtime:
+        harms[ROLLBACK] = "register repositories again, so they may fail after a rollback"
+    for way, harm in harms.items():
+        if way in lacking:
+            yield warns(
+                reason=f"the login may not {harm}",
+                evidence=f"it lacks the privilege {lacking[way]}",
+                remedy=f"give it the roles that `{command('shardlift cluster role {} --upgrade', engine)}` prints",
+            )
 
 
 def _why_missing(seen: Observation, missing: list[str]) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Annotated
 
@@ -12,8 +12,10 @@ from fastapi import APIRouter, Path, Response
 from pydantic import AliasChoices, BaseModel, BeforeValidator, Field
 
 from shardlift.access.rights import Right, serves
-from shardlift.errors import EngineError, NotFoundError, RefusedError
+from shardlift.errors import EngineError, NotFoundError, RefusedError, wrong_value
 from shardlift.model import Cluster, EngineKind, Snapshot, SnapshotSettings, SnapshotState
+from shardlift.model.values import WrongValueError
+from shardlift.model.values.renaming import Renaming
 from shardlift.server.auth.callers import CssCluster, Located
 from shardlift.server.bodies import css_parsed
 from shardlift.server.css.documents import CssDocument, css_time
@@ -28,12 +30,14 @@ from shardlift.server.errors import (
     ApiError,
     css_error,
 )
+from shardlift.work.restores import Restores, RestoreStatus
 from shardlift.work.snapshots import Snapshots
 
 router = APIRouter(prefix="/v1.0/{project_id}/clusters/{cluster_id}", tags=["CSS"])
 
 
 _STATUS = {SnapshotState.RUNNING: "BUILDING", SnapshotState.SUCCESS: "COMPLETED"}
+_RESTORED = {RestoreStatus.RUNNING: "restoring", RestoreStatus.SUCCESS: "success", RestoreStatus.FAILED: "failed"}
 _MANUAL, _AUTOMATIC = ("1", "manual"), ("0", "auto")
 
 
@@ -78,13 +82,35 @@ class SnapshotDetail(CssDocument):
     start_time: int = Field(description="When it began")
     end_time: int = Field(description="When it ended; 0 while it runs")
     bucket_name: str = Field(description="Bucket, as the snapshot settings name it")
-    restore_status: str = Field(default="", description="Always empty: Shardlift restores no snapshots")
+    restore_status: str = Field(description="Of its restore into this cluster: restoring, success, failed, or empty")
 
 
 class SnapshotList(BaseModel):
     """The cluster's snapshots, newest first."""
 
     backups: list[SnapshotDetail] = Field(description="All of them")
+
+
+class RestoreSnapshotBody(BaseModel):
+    """What is restored, where, and under which names. Older clients write the names as `targetCluster`."""
+
+    target_cluster: str = Field(
+        min_length=1,
+        validation_alias=AliasChoices("target_cluster", "targetCluster"),
+        description="ID of the cluster to restore into: this one, or another one that has the repository",
+    )
+    indices: str = Field(default="", description="Names and patterns of indices, joined by commas; all by default")
+    rename_pattern: str = Field(
+        default="",
+        validation_alias=AliasChoices("rename_pattern", "renamePattern"),
+        description="A text with at most one group `(.+)`, such as `logs-(.+)`",
+    )
+    rename_replacement: str = Field(
+        default="",
+        validation_alias=AliasChoices("rename_replacement", "renameReplacement"),
+        description="What replaces it, such as `restored-$1`",
+    )
+    replace_exist_indices: Truth = Field(default=False, description="Must be false: Shardlift overwrites no index")
 
 
 class _Policy(BaseModel):
@@ -173,7 +199,38 @@ async def list_snapshots(found: CssCluster) -> SnapshotList:
     """All snapshots in the cluster's repository, newest first."""
     with _css_errors():
         listed = await found.service.snapshots.list(found.cluster)
-    return SnapshotList(backups=[_detail(found.cluster, one) for one in listed])
+    restored = {}
+    with suppress(EngineError):  # the list is of use without them
+        restores = (await found.service.restores.standings(found.cluster)).restores if listed else ()
+        restored = {one.snapshot: _RESTORED[one.status] for one in restores}
+    return SnapshotList(backups=[_detail(found.cluster, one, restored.get(one.seen.name, "")) for one in listed])
+
+
+@router.post(
+    "/index_snapshot/{snapshot_id}/restore",
+    summary="RestoreSnapshot: restoring a snapshot",
+    status_code=201,
+    response_class=Response,
+    openapi_extra=body_of(RestoreSnapshotBody),
+)
+@serves(Restores.begin)
+async def restore_snapshot(found: CssCluster, snapshot_id: Annotated[str, Path(description="Snapshot ID")]) -> None:
+    """The restore runs when the answer leaves. It overwrites nothing, and leaves out system indices."""
+    asked = css_parsed(RestoreSnapshotBody, found.body)
+    if asked.replace_exist_indices:
+        raise ApiError(UNSUPPORTED, "Shardlift overwrites no index. Rename the restored ones, or delete the others.")
+    try:
+        renaming = Renaming.of_java(asked.rename_pattern, asked.rename_replacement)
+        with _css_errors():
+            await found.service.restores.begin(
+                found.cluster, snapshot_id, into=asked.target_cluster, indices=asked.indices, renaming=renaming
+            )
+    except WrongValueError as error:
+        raise wrong_value(error, "rename_pattern", asked.rename_pattern) from None
+    except NotFoundError as error:
+        if error.field != "snapshot":
+            raise
+        raise ApiError(NOT_FOUND) from None
 
 
 @router.delete("/index_snapshot/{snapshot_id}", summary="DeleteSnapshot: deleting a snapshot", response_class=Response)
@@ -292,7 +349,7 @@ def _css_errors() -> Iterator[None]:
         raise ApiError(NOT_RETRYABLE, css_error(error).detail) from None
 
 
-def _detail(cluster: Cluster, snapshot: Snapshot) -> SnapshotDetail:
+def _detail(cluster: Cluster, snapshot: Snapshot, restore_status: str) -> SnapshotDetail:
     seen = snapshot.seen
     backup_type, method = _AUTOMATIC if snapshot.automatic else _MANUAL
     begun, ended = (int(at.timestamp() * 1000) if at else 0 for at in (seen.started_at, seen.ended_at))
@@ -318,4 +375,5 @@ def _detail(cluster: Cluster, snapshot: Snapshot) -> SnapshotDetail:
         start_time=begun,
         end_time=ended,
         bucket_name=cluster.snapshots.bucket,
+        restore_status=restore_status,
     )

@@ -10,6 +10,7 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, RefusedError
 from shardlift.execution.backend import Backend
 from shardlift.execution.preparation import host_reports
+from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.protocol import Hosts, Keeper, Provisioner
 from shardlift.model import (
     Cluster,
@@ -30,7 +31,7 @@ from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.store.store import require_free
 from shardlift.system.clock import Clock
 from shardlift.work.checking.move_check import foreseen, surveyed
-from shardlift.work.checking.observation import observe
+from shardlift.work.checking.observation import observe, with_privileges
 from shardlift.work.checking.reports import CheckReport, FileChange
 from shardlift.work.checking.threads import in_thread_if_large
 
@@ -110,6 +111,8 @@ async def _planned(
         # Of other clusters, only the engine can read certificates with a password.
         readiness = intent.kind is TaskKind.UPGRADING or not isinstance(hosts, Provisioner)
         seen = await _seen(engine, cluster, backend.clock(cluster, clock), readiness=readiness)
+        if intent.kind is TaskKind.UPGRADING and not kind_of(cluster.driver).created:
+            seen = await with_privileges(engine, seen)
         rule_input = replace(
             await _rule_input(seen, hosts, cluster, image, intent),
             new_hosts=new_hosts or await surveyed(hosts, cluster, seen, intent),

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from shardlift.engine.protocol import Engine
-from shardlift.model import Observation
+from shardlift.errors import EngineError
+from shardlift.model import EngineKind, Observation
 from shardlift.planning.new_copies import must_observe_again, without_new_indices
 from shardlift.system.clock import Clock
 
 _AGAIN_S = 2.0  # the shards of a new index need half a second
+_SECURITY = ("opensearch-security", "opendistro_security")
 
 
 async def observe(engine: Engine, clock: Clock, *, readiness: bool) -> Observation:
@@ -17,3 +21,16 @@ async def observe(engine: Engine, clock: Clock, *, readiness: bool) -> Observati
         return seen
     await clock.sleep(_AGAIN_S)
     return without_new_indices(seen, await engine.observe(readiness=readiness, backups=True))
+
+
+async def with_privileges(engine: Engine, seen: Observation) -> Observation:
+    """Return the observation with what the login lacks for the ways back. Both need it only with a repository."""
+    working = [one.name for one in seen.repositories if not one.problem]
+    plugged = any(plugin.name in _SECURITY for node in seen.nodes for plugin in node.plugins)
+    if not working or not (plugged or any(node.engine is EngineKind.ELASTICSEARCH for node in seen.nodes)):
+        return seen
+    try:
+        kind = EngineKind.OPENSEARCH if plugged else EngineKind.ELASTICSEARCH
+        return replace(seen, lacking=await engine.restores.lacking(kind, working[0]))
+    except EngineError:
+        return seen

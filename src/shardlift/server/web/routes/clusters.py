@@ -12,7 +12,7 @@ from shardlift.access.audit import note
 from shardlift.access.rights import Right, require, serves
 from shardlift.errors import ShardliftError, UsageError
 from shardlift.hosts.kinds import kind_of
-from shardlift.model import Cluster, Snapshot
+from shardlift.model import Cluster, Snapshot, SnapshotState
 from shardlift.server.web.forms import Form
 from shardlift.server.web.live import live_page, live_route
 from shardlift.server.web.render import Shown, page, shown
@@ -27,14 +27,19 @@ from shardlift.service.rights import right_to_remove
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
 from shardlift.summary import standings, summaries
 from shardlift.summary.facts import last_snapshot
+from shardlift.summary.of_restore import of_restore
 from shardlift.summary.phase import Phase
 from shardlift.summary.wording import NOUNS
+from shardlift.text.readable import some
 from shardlift.watching.monitor import FRESH_S
+from shardlift.work.restores import Restores, RestoreStatus, Standing, renaming_of
 from shardlift.work.snapshots import Snapshots
 
 router = APIRouter()
 
 _TASKS_SHOWN = 10
+_RESTORES_SHOWN = 3  # of the finished ones
+_RESTORABLE = (SnapshotState.SUCCESS, SnapshotState.PARTIAL)
 _JOIN_S, _JOIN_PAUSE_S = 300.0, 1.0
 
 
@@ -141,17 +146,36 @@ async def show_snapshots(visit: Visit, name: str) -> Response:
     return await live_page(visit, lambda: _snapshots(visit, cluster, Form({})))
 
 
-async def _snapshots(visit: Visitor, cluster: Cluster, form: Form) -> Shown:
-    async def ask(_last: object) -> tuple[tuple[Snapshot, ...], str]:
+async def _snapshots(visit: Visitor, cluster: Cluster, form: Form, restore: Form | None = None) -> Shown:
+    async def ask(_last: object) -> tuple[tuple[Snapshot, ...], tuple[Standing, ...], str]:
+        found: tuple[Snapshot, ...] = ()
         try:
-            return await visit.service.snapshots.list(cluster), ""
+            found = await visit.service.snapshots.list(cluster)
+            return found, (await visit.service.restores.standings(cluster)).restores, ""
         except ShardliftError as error:
-            return (), error.message
+            return found, (), error.message
 
     key = "snapshots", cluster.id, visit.request.app.state.renderings.changed_s  # a new one appears at once
-    found, problem = await visit.service.monitor.kept(key, ask, FRESH_S) or ((), "Shardlift is asking the cluster")
-    now = visit.service.clock.now()
-    return shown("snapshots.html", cluster=cluster, snapshots=found, problem=problem, form=form, now=now)
+    asked = await visit.service.monitor.kept(key, ask, FRESH_S)
+    found, standing, problem = asked or ((), (), "Shardlift is asking the cluster")
+    others = (await visit.service.clusters(cluster.project_id)).items
+    finished = [one for one in standing if one.status is RestoreStatus.SUCCESS]
+    return shown(
+        "snapshots.html",
+        cluster=cluster,
+        snapshots=found,
+        problem=problem,
+        form=form,
+        now=visit.service.clock.now(),
+        restore=restore or Form({}),
+        restorable=[(one.seen.name,) * 2 for one in found if one.seen.state in _RESTORABLE],
+        targets=[("", cluster.name), *((one.id, one.name) for one in others if one.id != cluster.id)],
+        restores=[
+            (of_restore(one.snapshot, cluster.name, one.indices), some([index.index for index in one.indices]))
+            for one in standing
+            if one not in finished[_RESTORES_SHOWN:]
+        ],
+    )
 
 
 @router.post("/clusters/{name}/snapshots")
@@ -165,6 +189,20 @@ async def take_snapshot(visit: Visit, name: str) -> Response:
         form.refuse(visit, error, "name", "indices")
         return page(visit, await _snapshots(visit, cluster, form), status=form.status)
     return done(visit, f"/clusters/{cluster.id}/snapshots")
+
+
+@router.post("/clusters/{name}/restore")
+@serves(Restores.begin)
+async def restore_snapshot(visit: Visit, name: str) -> Response:
+    cluster, form = await visit.cluster(name), Form(visit.form)
+    try:
+        begun = await visit.service.restores.begin(
+            cluster, form["snapshot"], into=form["into"], indices=form["chosen"], renaming=renaming_of(form["rename"])
+        )
+    except ShardliftError as error:
+        form.refuse(visit, error, "snapshot", "rename", indices="chosen", cluster="into")
+        return page(visit, await _snapshots(visit, cluster, Form({}), form), status=form.status)
+    return done(visit, f"/clusters/{begun.target.id}/snapshots")
 
 
 @router.get("/clusters/{name}/rebuild")

@@ -1,0 +1,47 @@
+"""How a restore stands, in the words of terminal and page."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from shardlift.model.restore import IndexRestore
+from shardlift.text.printed import named
+from shardlift.text.readable import counted, size, some
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreWords:
+    """`state`: running, ok or trouble. `amount`: what is there, a `part` of all. `advice`: after a failure."""
+
+    state: str
+    sentence: str
+    amount: str
+    part: float
+    advice: str = ""
+
+
+def of_restore(
+    snapshot: str, cluster: str, indices: Sequence[IndexRestore], total_bytes: int | None = None
+) -> RestoreWords:
+    """Return the words for these indices. `total_bytes`: only who has begun the restore knows them."""
+    shards, left = sum(one.shards for one in indices), sum(one.left for one in indices)
+    done_bytes, failed = sum(one.done_bytes for one in indices), [one for one in indices if one.failed]
+    of_all = f" of {size(total_bytes)}" if total_bytes else ""
+    amount = f"{shards - left} of {counted(shards, 'shard')}, {size(done_bytes)}{of_all}"
+    part = done_bytes / total_bytes if total_bytes else (shards - left) / max(shards, 1)
+    what = f"{counted(len(indices), 'index', 'indices')} from the snapshot {named(snapshot)}"
+    if any(one.left > one.failed for one in indices):
+        return RestoreWords("running", f"{cluster} restores {what}.", amount, part)
+    if not failed:
+        return RestoreWords("ok", f"{cluster} has restored {what}.", amount, 1)
+    lost = some([named(one.index) for one in failed])
+    said = next((one.problem for one in failed if one.problem), "")
+    cause = f"The engine says: {said.rstrip('.')}." if said else "No node may take their shards: see disks and filters."
+    return RestoreWords(
+        "trouble",
+        f"{cluster} could not restore {lost} from the snapshot {named(snapshot)}.",
+        amount,
+        part,
+        f"{cause} The cluster is red until you delete these new indices. Then restore them again.",
+    )

@@ -1,0 +1,106 @@
+"""`snapshot restore` on a secured node of each engine, with the roles that `cluster role` prints."""
+
+from __future__ import annotations
+
+import json
+import secrets
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.engine.secured import LOGIN, SecuredCluster, SecuredNode, secured_cluster
+from tests.support.api.running_server import until
+from tests.support.quick_start import Shardlift, command
+
+pytestmark = pytest.mark.timeout(600)
+
+_WAY_BACK = ("shardlift", "Chosen-horse-3")
+_RESTORE = ("snapshot", "restore", "books", "saved")
+
+
+def _with_repository(node: SecuredNode) -> None:
+    (file,) = (one for one in (node.home / "config").glob("*search.yml"))
+    (node.home / "snapshots").mkdir()
+    file.write_text(f"{file.read_text()}path.repo: [{node.home / 'snapshots'}]\n")
+    if (roles := node.home / "config" / "roles.yml").exists():  # a role in a file would hide the printed one
+        roles.write_text("")
+
+
+def _fill(cluster: SecuredCluster) -> None:
+    """Take the snapshot, write one more book, and leave only a slow, read-only repository, as a new cluster has."""
+    place = {"location": str(cluster.nodes[0].home / "snapshots")}
+    slow = place | {"readonly": True, "max_restore_bytes_per_sec": "10kb"}
+    body = {"settings": {"number_of_replicas": 0}, "mappings": {"enabled": False}}
+    for method, path, sent in (
+        ("PUT", "/books", body | {"aliases": {"shelf": {}}}),
+        ("PUT", "/films", body),
+        *(("PUT", f"/books/_doc/{at}?refresh", {"noise": secrets.token_urlsafe(24_000)}) for at in range(3)),
+        ("PUT", "/_snapshot/old", {"type": "fs", "settings": place}),
+        ("PUT", "/_snapshot/old/saved?wait_for_completion=true", None),
+        ("PUT", "/books/_doc/late?refresh", {}),
+        ("PUT", "/_snapshot/old", {"type": "fs", "settings": slow}),
+        ("PUT", "/_snapshot/shardlift", {"type": "fs", "settings": {"location": f"{place['location']}/own"}}),
+        ("POST", "/films/_close", None),
+    ):  # fmt: skip
+        cluster.call(method, path, sent).raise_for_status()
+
+
+def _paste(cluster: SecuredCluster, printed: str) -> None:
+    for request in printed.replace("CHOOSE-ONE", _WAY_BACK[1]).split("\n\n"):
+        method, path, body = request.split(maxsplit=2)
+        cluster.call(method, f"/{path}", json.loads(body)).raise_for_status()
+
+
+@pytest.mark.parametrize(
+    ("reference", "target"),
+    [("opensearch:2.19.4", "opensearch:3.4.0"), ("elasticsearch:8.19.21", "elasticsearch:9.2.4")],
+)
+def test_a_restore_needs_the_printed_roles_and_outlives_its_command(
+    shardlift, monkeypatch, fast_home: Path, reference: str, target: str
+) -> None:
+    """At first, the login has the strongest printed role that does not allow it."""
+    engine = reference.partition(":")[0]
+    with secured_cluster(reference, count=1, upgrades=True, before_start=_with_repository) as cluster:
+
+        def warnings_with(login: tuple[str, str]) -> list[str]:
+            monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", login[1])
+            access = ("--user", login[0], "--ca", str(cluster.authority.file))
+            code, _, err = shardlift("cluster", "adopt", "books", cluster.nodes[0].url, *access)
+            assert code == 0, err
+            findings = shardlift("check", "books", "--to", target, "--downtime", "--json")[1]["findings"]
+            return [one["severity"] for one in findings if one["rule"] == "way_back_permitted"]
+
+        def count(name: str) -> int:
+            return int(cluster.call("GET", f"/{name}/_count").json()["count"])
+
+        _fill(cluster)
+        if engine == "elasticsearch":
+            _paste(cluster, command(fast_home, "cluster", "role", engine))
+        assert warnings_with(LOGIN) == ["warn", "warn"]
+        code, _, err = shardlift(*_RESTORE, "--rename", "new-*")
+        assert (code, "lacks the privilege cluster:admin/snapshot/restore" in err) == (3, True), err
+        assert f"shardlift cluster role {engine} --upgrade" in err
+
+        _paste(cluster, command(fast_home, "cluster", "role", engine, "--upgrade"))
+        assert warnings_with(_WAY_BACK) == []
+        code, _, err = shardlift(*_RESTORE, "--indices", "films")
+        assert (code, "films is a closed index" in err) == (3, True), err
+        log = fast_home / "restore.log"
+        killed = Shardlift(fast_home, *_RESTORE, "--indices", "books", "--rename", "new-*", output=log)
+        killed.says("restores 1 index")
+        killed.kill()
+        killed.wait(10)
+        until(lambda: shardlift("snapshot", "list", "books")[1], lambda text: "has restored 1 index" in text)
+        assert (count("new-books"), count("books"), count("shelf")) == (3, 4, 4)
+
+        cluster.call("DELETE", "/books,films").raise_for_status()
+        code, ended, err = shardlift(*_RESTORE, "--indices", "*,-security-auditlog-*", "--json")
+        assert (code, ended["status"], [*ended["indices"]]) == (0, "SUCCESS", ["books", "films"]), err
+        assert any("security" in name for name in ended["left_out"])
+        assert count("shelf") == 3
+
+        for folder in (cluster.nodes[0].home / "snapshots").glob("indices/*/0"):
+            shutil.rmtree(folder)
+        code, out, err = shardlift(*_RESTORE, "--indices", "books", "--rename", "broken")
+        assert (code, "could not restore broken" in out, "The engine says" in out) == (1, True, True), out + err

@@ -1,0 +1,129 @@
+"""What a restore brings back under which names, and what it refuses."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from itertools import product
+
+import pytest
+
+from shardlift.errors import RefusedError, UsageError
+from shardlift.model import EngineKind, NodeSeen, SnapshotSeen, SnapshotState, Version
+from shardlift.model.restore import Contents, NameKind
+from shardlift.model.values import WrongValueError
+from shardlift.model.values.renaming import Renaming
+from shardlift.planning.restore import RestorePlan, plan_restore, require_readable
+
+LOGS = (".ds-logs-2026.01.05-000001", ".rebuilt-8-ds-logs-2026.01.06-000002")
+INDICES = ("books", "films", ".security-7", ".kibana_1", ".ds-logs-7-000001", ".ds-ilm-history-5-000001", *LOGS)
+ALL = Contents(INDICES, ("ilm-history-5", "logs", "logs-7"), sizes=dict.fromkeys(INDICES, 10))
+
+
+def planned(wanted: str = "", rename: str = "", contents: Contents = ALL, **taken: NameKind) -> RestorePlan:
+    return plan_restore(contents, wanted, Renaming.of_template(rename), taken)
+
+
+def test_all_means_all_but_system_indices_and_a_data_stream_brings_its_own() -> None:
+    plan = planned()
+    assert (plan.names, plan.aliases, plan.bytes) == (("books", "films", "logs", "logs-7"), True, 50)
+    assert plan.left_out == (".kibana_1", ".security-7", "ilm-history-5")
+    assert [*planned("logs").indices] == [*LOGS]
+    assert planned("*s,-f*,-logs").names == ("books",)
+    assert planned("logs-7", "old-*").indices == {".ds-logs-7-000001": ".ds-old-logs-7-000001"}
+
+
+@pytest.mark.parametrize("kind", NameKind)
+@pytest.mark.parametrize("name", ["books", "logs"])
+def test_no_name_is_taken_from_anything(kind: NameKind, name: str) -> None:
+    with pytest.raises(RefusedError, match=f"overwrites nothing, and {name} is {kind}"):
+        planned(**{name: kind})
+    with pytest.raises(RefusedError, match=f"{name}_2 is {kind}"):
+        planned(name, "*_2", **{f"{name}_2": kind})
+    assert planned(name, "*_2", **{name: kind}).names == (name,)
+
+
+def test_a_data_stream_meets_no_closed_index_whatever_its_indices_are_called() -> None:
+    odd = replace(ALL, indices=(*INDICES, ".added-by-hand"))
+    with pytest.raises(RefusedError, match="added-by-hand is a closed index"):
+        plan_restore(odd, "logs", Renaming(), {".added-by-hand": NameKind.CLOSED})
+
+
+def test_aliases_return_only_where_they_can_meet_no_others() -> None:
+    assert not planned("books", "old-*").aliases
+    assert not planned("books", shelf=NameKind.ALIAS).aliases
+    assert plan_restore(ALL, "books", Renaming(), {".security": NameKind.ALIAS, "films": NameKind.INDEX}).aliases
+
+
+def test_of_a_partial_snapshot_only_whole_indices_return() -> None:
+    partial = replace(ALL, incomplete=frozenset({"films"}))
+    with pytest.raises(RefusedError, match="lacks shards of films"):
+        planned(contents=partial)
+    assert "films" not in planned("*,-films", contents=partial).indices
+
+
+@pytest.mark.parametrize(
+    ("wanted", "rename", "said"),
+    [
+        ("boks", "", "no index or data stream boks"),
+        ("x*", "", "matches nothing"),
+        (".security-7", "", "only system indices"),
+        ("books,films", "one", "2 indices would get the name one"),
+        ("books", ".*", "cannot have the name .books"),
+        ("books", "_*", "cannot have the name _books"),
+        ("books", "*" * 60, "too long"),
+    ],
+)
+def test_a_request_that_means_nothing_says_why(wanted: str, rename: str, said: str) -> None:
+    with pytest.raises(UsageError, match=said):
+        planned(wanted, rename)
+
+
+def test_new_names_are_those_that_the_pattern_for_the_engine_gives() -> None:
+    names = ["".join(letters) for count in range(1, 6) for letters in product("ab.", repeat=count)]
+    for start, before, group, after, end in product(
+        ("", "^"), ("", "a", "a.", "aa"), ("", "(.+)", "(.*)"), ("", "a", "ab"), ("", "$")
+    ):
+        if before + group + after:
+            renaming = Renaming.of_java(f"{start}{before}{group}{after}{end}", "x$1y" if group else "x")
+            expected = [re.sub(renaming.pattern, renaming.replacement.replace("$1", r"\g<1>"), one) for one in names]
+            assert [*map(renaming.apply, names)] == expected, renaming
+            assert Renaming.of_java(renaming.pattern, renaming.replacement) == renaming
+    assert Renaming.of_java("(.*)", "old-$1").pattern == "^(.*)"
+
+
+@pytest.mark.parametrize(
+    ("pattern", "replacement"),
+    [("(.+)", ""), ("", "a"), ("(a|b)", "$1"), ("(.+)-(.+)", "$1"), ("a", "$1"), ("(.+)", "$2"), ("(.+)", "A$1"),
+     ("a.+", "b"), ("a+", "b"), ("a.*", "b")],
+)  # fmt: skip
+def test_a_pattern_whose_names_nobody_can_foresee_is_refused(pattern: str, replacement: str) -> None:
+    with pytest.raises(WrongValueError):
+        Renaming.of_java(pattern, replacement)
+
+
+@pytest.mark.parametrize(
+    ("taken_by", "runs", "readable"),
+    [
+        ("2.19.4", "opensearch:2.19.4", True),
+        ("2.19.4", "opensearch:3.4.0", True),
+        ("3.4.0", "opensearch:2.19.4 opensearch:3.4.0", False),
+        ("7.10.2", "opensearch:1.3.20", True),
+        ("7.17.29", "opensearch:2.19.4", False),
+        ("2.19.4", "elasticsearch:8.19.21", False),
+        ("8.19.0-8.19.21", "elasticsearch:8.19.4", True),
+        ("8.19.0-8.19.21", "elasticsearch:7.17.29", False),
+        ("8505000", "elasticsearch:8.19.4", True),
+    ],
+)
+def test_no_node_may_be_older_than_the_snapshot(taken_by: str, runs: str, readable: bool) -> None:
+    snapshot = SnapshotSeen("one", SnapshotState.SUCCESS, (), None, None, 0, 0, taken_by)
+    releases = (one.split(":") for one in runs.split())
+    nodes = [
+        NodeSeen("", "", "", "", EngineKind(kind), Version.parse(at), frozenset(), {}, ()) for kind, at in releases
+    ]
+    if readable:
+        require_readable(snapshot, "books", nodes)
+    else:
+        with pytest.raises(RefusedError, match="cannot read it"):
+            require_readable(snapshot, "books", nodes)
