@@ -144,6 +144,7 @@ def restore_call(order: RestoreOrder) -> Call:
     """Start a restore. The engine creates all its indices or none, and answers before it fills them."""
     body: dict[str, object] = {
         "indices": [*order.names],
+        "ignore_unavailable": True,  # the security plugin looks for a data stream among the indices
         "include_global_state": False,
         "include_aliases": order.aliases,
     }

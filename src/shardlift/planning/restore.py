@@ -167,8 +167,9 @@ def _require_valid(names: Collection[str], *, dots: bool = False) -> None:
 
 
 def _require_free(names: Sequence[str], taken: Mapping[str, NameKind]) -> None:
-    if found := [f"{named(name)} is {taken[name]}" for name in dict.fromkeys(names) if name in taken]:
+    if found := [name for name in dict.fromkeys(names) if name in taken]:
+        more = f"; also taken: {some([*map(named, found[1:])])}" if found[1:] else ""
         raise RefusedError(
-            f"a restore overwrites nothing, and {some(found)}",
+            f"a restore overwrites nothing, and {named(found[0])} is {taken[found[0]]}{more}",
             remedy="rename them, as to `restored-*`, or choose other indices",
         )
