@@ -210,6 +210,7 @@ def test_a_check_promises_only_the_ways_back_that_exist() -> None:
     halfway = replace(CLUSTER, nodes=(*MIXED.nodes, CLUSTER.nodes[2]))
     assert stages(rule_input()) == stages(replace(canary, cluster=halfway)) == ["No snapshot"]
     assert stages(canary) == ["Reject the canary, while it waits", "No snapshot"]
+    assert stages(replace(canary, strategy=Strategy.SURGE)) == ["No snapshot"]
     assert stages(replace(canary, hosts=no_package)) == ["None for the canary", "No snapshot"]
     assert stages(with_downtime(snapshotted=None)) == ["Rollback, until you finalize", "Unknown"]
     assert stages(with_downtime(keep_problems=None, snapshotted=SAVED)) == [

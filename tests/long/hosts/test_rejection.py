@@ -49,7 +49,7 @@ def elect(books: Books, name: str) -> None:
     others = ",".join(host for host in books.hosts if host != name)
     books.call("POST", f"{_EXCLUSIONS}?node_names={others}").raise_for_status()
     end_s = time.monotonic() + 60
-    while books.call("GET", "/_cat/master?h=node").text.strip() != name:
+    while f'"name":"{name}"' not in books.call("GET", "/_nodes/_master/none?filter_path=nodes.*.name").text:
         assert time.monotonic() < end_s, f"{name} is not elected"
         time.sleep(0.5)
     books.call("DELETE", f"{_EXCLUSIONS}?wait_for_removal=false").raise_for_status()
