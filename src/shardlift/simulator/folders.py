@@ -92,6 +92,7 @@ def _go_back(cluster: ClusterState, state: Metadata) -> None:
             for number in range(cluster.indices[group[0]].replicas + 1)
         ]
     cluster.index_groups()
+    cluster.returns += 1
     for group, shard in before.items():
         left = cluster.shards[group].acknowledged if group in cluster.shards else 0
         cluster.undone_writes += max(shard.acknowledged - left, 0)

@@ -96,6 +96,7 @@ def to_document(world: World) -> Document:
         "reindexing": {task: asdict(one) for task, one in world.reindexing.items()},
         "nodes": [_node(node) for node in world.nodes.values()],
         "hosts": _hosts().dump_python(hosts, mode="json", exclude_defaults=True),
+        "returns": world.returns,
         "undone_writes": world.undone_writes,
         "repository_disabled": world.repository_disabled,
         "indices": [_plain(index) | {"created_on": str(index.created_on)} for index in world.indices.values()],
@@ -143,7 +144,7 @@ def _restore(world: World, document: Mapping[str, Any]) -> None:
     for name, host in _hosts().validate_python(document.get("hosts", {})).items():
         for one in _APART:
             setattr(world.nodes[name], one, getattr(host, one))
-    world.undone_writes = document.get("undone_writes", 0)
+    world.returns, world.undone_writes = document.get("returns", 0), document.get("undone_writes", 0)
     world.repository_disabled = document.get("repository_disabled", False)
     world.indices = {one["name"]: _restored_index(one) for one in document["indices"]}
     world.copies = [Copy(**{**one, "state": CopyState(one["state"])}) for one in document["copies"]]

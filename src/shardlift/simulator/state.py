@@ -36,7 +36,7 @@ class ClusterState:
     `configured`: cluster settings in the file of every node. `zone_attribute`: the name under which nodes have their
     zone. `attributes`: their other attributes, by node name.
 
-    `undone_writes`: acknowledged writes that the cluster has dropped when it returned to an older state.
+    `returns`: how often it has returned to an older state. `undone_writes`: acknowledged writes that it dropped then.
     `repository_disabled`: the repository is not what that state expects, and fails until it is registered again.
     """
 
@@ -68,7 +68,7 @@ class ClusterState:
         self.restores: dict[str, Restoring] = {}
         self.reindexing: dict[str, Reindex] = {}
         self.failed_writes = 0
-        self.undone_writes = 0
+        self.returns = self.undone_writes = 0
         self.repository_disabled = False
         self.clock = clock
         self.speed = 1.0

@@ -50,8 +50,42 @@ async def _node_dies(stage: Stage, fault: Fault) -> None:
     await stage.clock.sleep(fault.for_s)
     node = stage.world.nodes[fault.where]
     stage.invariants.fault(f"a service manager starts {fault.where} again")
-    if node.pid is None:
+    if node.pid is None and node.reachable:
         stage.world.start(node)
+
+
+async def _host_dies(stage: Stage, fault: Fault) -> None:
+    """The host is back after a while. With the value `starts`, its service manager then starts the node."""
+    stage.invariants.faulted.add(fault.where)
+    stage.world.kill_host(fault.where)
+    await stage.clock.sleep(fault.for_s)
+    node = stage.world.nodes[fault.where]
+    stage.invariants.fault(f"the host of {fault.where} is back")
+    node.reachable = True
+    if fault.value and node.pid is None:
+        stage.world.start(node)
+
+
+async def _person_starts(stage: Stage, fault: Fault) -> None:
+    """A person starts one stopped node, or all. With the value `briefly`, they stop them again."""
+    world = stage.world
+    world.advance()
+    nodes = [one for one in world.nodes.values() if fault.where in {"", one.name} and one.reachable and not one.pid]
+    for node in nodes:
+        world.start(node)
+    if not fault.value:
+        return
+    started = [(node, node.pid) for node in nodes]
+    await stage.clock.sleep(fault.for_s)
+    for node in [node for node, pid in started if node.pid == pid]:
+        stage.invariants.fault(f"the person stops {node.name} again")
+        stage.invariants.faulted.add(node.name)
+        world.stop(node)
+
+
+async def _kept_tree_damaged(stage: Stage, fault: Fault) -> None:
+    for kept in stage.world.nodes[fault.where].kept.values():
+        kept.damaged = True
 
 
 async def _node_comes_back_alone(stage: Stage, fault: Fault) -> None:
@@ -180,6 +214,9 @@ async def _snapshot(stage: Stage, fault: Fault) -> None:
 
 _CAUSES: dict[str, Callable[[Stage, Fault], Awaitable[None]]] = {
     "node dies": _node_dies,
+    "host dies": _host_dies,
+    "a person starts": _person_starts,
+    "kept tree damaged": _kept_tree_damaged,
     "node comes back alone": _node_comes_back_alone,
     "node hangs": _node_hangs,
     "node does not start": _node_does_not_start,

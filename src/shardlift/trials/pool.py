@@ -19,6 +19,8 @@ from shardlift.trials.paths.trial import PathTrial
 from shardlift.trials.scenario import draw
 from shardlift.trials.time import DeadlockError, run_virtual
 from shardlift.trials.trial import Trial, Verdict, make_template
+from shardlift.trials.way_back.scenario import draw_way_back, turns_round
+from shardlift.trials.way_back.trial import WayBackTrial
 
 _AT_ONCE = 4
 _GARBAGE = 50_000
@@ -38,6 +40,8 @@ def run_trial(seed: int, home: Path, template: Path) -> Verdict:
     random.seed(seed)  # the runner takes its jitter from there
 
     async def inside() -> Verdict:
+        if turns_round(seed):
+            return await WayBackTrial(draw_way_back(seed), home, template).run()
         if seed >= FIRST_SEED:
             return await PathTrial(draw_path(seed), home, template).run()
         return await Trial(draw(seed), home, template).run()

@@ -7,6 +7,8 @@ from dataclasses import dataclass, replace
 
 from shardlift.model import AZ_MIGRATE, MULTI_AZ_CHANGE, Strategy
 
+OUTAGE, OUTAGE_S = "database takes no write", 15.0
+
 _MIB = 2**20
 _ZONES = ("zone-a", "zone-b", "zone-c")
 _STRATEGIES = (Strategy.DRAIN, Strategy.IN_PLACE, Strategy.AUTO)
@@ -104,6 +106,27 @@ class Fault:
     where: str = ""
     value: str = ""
     for_s: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class Mishap:
+    """A fault or a request of the operator, which begins `points` commits and effects after an event.
+
+    The event is the first `after` once `hops` hops have begun. So a mishap finds its moment, however long the work
+    before it takes. Its `at_s` is a further delay.
+    """
+
+    after: str
+    hops: int
+    points: int
+    fault: Fault
+
+    def __str__(self) -> str:
+        fault = self.fault
+        what = " ".join(filter(None, (fault.kind, fault.where, fault.value)))
+        what += f" for {fault.for_s:.0f} s" if fault.for_s else ""
+        begun = f"with {self.hops} hops begun, " if self.hops else ""
+        return f"{begun}{self.points} points and {fault.at_s:.0f} s after {self.after}: {what}"
 
 
 @dataclass(frozen=True, slots=True)

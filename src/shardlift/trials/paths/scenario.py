@@ -8,10 +8,9 @@ from enum import StrEnum
 
 from shardlift.model import EngineKind, Image, Strategy
 from shardlift.simulator.build import sim_image
-from shardlift.trials.scenario import Fault, IndexDraw, NodeDraw, Rest, Scenario
+from shardlift.trials.scenario import OUTAGE, OUTAGE_S, Fault, IndexDraw, Mishap, NodeDraw, Rest, Scenario
 
 FIRST_SEED = 1_000_000
-OUTAGE, OUTAGE_S = "database takes no write", 15.0
 
 _MIB = 2**20
 _ES = EngineKind.ELASTICSEARCH
@@ -58,26 +57,6 @@ class Preparation:
     download_s: float
     rehearsal_s: float
     fails: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class Mishap:
-    """A fault or a request of the operator, which begins `points` commits and effects after an event.
-
-    The event is the first `after` once `hops` hops have begun. So a mishap finds its moment, however long the work
-    before it takes. Its `at_s` is a further delay.
-    """
-
-    after: str
-    hops: int
-    points: int
-    fault: Fault
-
-    def __str__(self) -> str:
-        fault = self.fault
-        what = " ".join(filter(None, (fault.kind, fault.where, fault.value)))
-        what += f" for {fault.for_s:.0f} s" if fault.for_s else ""
-        return f"with {self.hops} hops begun, {self.points} points and {fault.at_s:.0f} s after {self.after}: {what}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

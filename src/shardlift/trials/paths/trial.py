@@ -1,16 +1,13 @@
-"""One trial of several hops. Its operator sends each request to a process, so faults also hit requests."""
+"""One trial of several hops."""
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TypeVar
 
 from shardlift.background.loops import Loops
-from shardlift.errors import NotFoundError, RefusedError, ShardliftError
+from shardlift.errors import NotFoundError
 from shardlift.model import (
     Gates,
     Image,
@@ -30,38 +27,31 @@ from shardlift.planning.paths.versions import oldest_index
 from shardlift.service.operations import OperationStatus
 from shardlift.service.service import Service
 from shardlift.simulator.backend import SimBackend
-from shardlift.store.database import StoreError
 from shardlift.trials.faults import cause
 from shardlift.trials.interceptors import TrialInterceptor
+from shardlift.trials.mishaps import MishapTrial
 from shardlift.trials.paths.hosts import SlowHosts, Staging
 from shardlift.trials.paths.invariants import PathInvariants
-from shardlift.trials.paths.outage import Outage
-from shardlift.trials.paths.scenario import OUTAGE, Asking, Mishap, PathScenario, Rebuilding
-from shardlift.trials.process import KilledError, Process
+from shardlift.trials.paths.scenario import Asking, PathScenario, Rebuilding
+from shardlift.trials.process import Process
 from shardlift.trials.scenario import Fault
-from shardlift.trials.trial import Trial
 from shardlift.work.admission import Patience
-
-T = TypeVar("T")
 
 _LONGEST_S = 1800.0
 _LOOK_S = 8.0
-_REST_S = 3.0  # of the runner; its looks for work would take a fifth of a trial
 _CSS_PATIENCE_S = 50.0
 _HOUR_S = 3600.0
-_LOOPS = Loops.RUNNER | Loops.SNAPSHOTS | Loops.SCAN
 
 
-class PathTrial(Trial):
+class PathTrial(MishapTrial):
     """The operator repairs what fails, and repeats a request that got no answer, until the work has ended."""
 
     scenario: PathScenario
     invariants: PathInvariants
+    loops = Loops.RUNNER | Loops.SNAPSHOTS | Loops.SCAN
 
     def __init__(self, scenario: PathScenario, home: Path, template: Path) -> None:
-        super().__init__(scenario, home, template, scenario.images)
-        if any(one.fault.kind == OUTAGE for one in scenario.mishaps):  # it outlasts a lease, as with default settings
-            self.settings = self.settings.model_copy(update={"cluster_lease_s": 12, "cluster_lease_renew_s": 4})
+        super().__init__(scenario, home, template, scenario.images, scenario.mishaps)
         self.request = UpgradeRequest(
             cluster_id=self.cluster.id,
             image=scenario.images[-1].id,
@@ -76,111 +66,23 @@ class PathTrial(Trial):
         self.invariants = PathInvariants(scenario, self.request, self.staging, self.clock, self.path)
         self.invariants.on_violation = self.over.set
         self.world.on_event = self.invariants.after_event
-        self._outage = Outage(self.clock)
-        self._waiting = list(scenario.mishaps)
-        self._armed: list[tuple[int, Fault]] = []
-        self._points = 0
         self._operation: str | None = None
         self._wants_abort = False
-
-    # control planes
-
-    def spawn(self, *, reap: bool) -> Process:
-        name = f"{'serve' if reap else 'worker'}:{len(self.processes)}"
-        process = Process(name, self.path, self._backend, settings=self.settings, clock=self.clock)
-        process.on_point = lambda what: self._at_point(process, what)
-        process.on_write = self._outage.hold_up
-        self.processes.append(process)
-        loops = process.start(reap="serve:" if reap else None, loops=_LOOPS, rest_s=_REST_S)
-        loops.add_done_callback(self._process_ended)
-        return process
-
-    def _process_ended(self, work: asyncio.Task[None]) -> None:
-        if not work.cancelled() and not isinstance(work.exception(), KilledError):
-            self.invariants.violated(f"a process ends by itself: {work.exception()!r}")
 
     def _backend(self, process: Process) -> SimBackend:
         interceptor = TrialInterceptor(process, self.invariants, self.dice, self.scenario.rest)
         self.interceptors.append(interceptor)
         return SimBackend(self.world, self.images, interceptor, SlowHosts(self.staging, interceptor))
 
-    # faults
+    def _committed(self) -> str:
+        return self.invariants.committed()
 
-    def _at_point(self, process: Process, what: str) -> None:
-        self._points += 1
-        self._event(process, self.invariants.committed() if what == "commit" else what.split()[1])
+    def _hops(self) -> int:
+        return len(self.invariants.hops)
 
-    def _event(self, process: Process, event: str) -> None:
-        """Begin to count for the mishaps that wait for this event, and cause those whose point has come."""
-
-        def follows(one: Mishap) -> bool:
-            return one.after == event and one.hops <= len(self.invariants.hops)
-
-        self._armed += [(self._points + one.points, one.fault) for one in self._waiting if follows(one)]
-        self._waiting = [one for one in self._waiting if not follows(one)]
-        due = [fault for point, fault in self._armed if point <= self._points]
-        self._armed = [(point, fault) for point, fault in self._armed if point > self._points]
-        for fault in due:
-            if fault.at_s:
-                self._meanwhile(self._later(process, fault))
-            else:
-                self._cause(process, fault)
-
-    async def _later(self, process: Process, fault: Fault) -> None:
-        await self.clock.sleep(fault.at_s)
-        self._cause(process, fault)
-
-    def _cause(self, process: Process, fault: Fault) -> None:
-        if fault.kind == "killed":
-            if process.name.startswith("worker") and process.alive:  # nobody starts it again
-                self.invariants.note(f"KILLED {process.name} at its point {process.points}: {process.last_point}")
-            process.kill()
-        elif fault.kind == OUTAGE:
-            if not self._outage.left_s:
-                self.invariants.note(f"FAULT the database is {fault.value} for {fault.for_s:.0f} s")
-                self._outage.begin(fault.for_s, locked=fault.value == "locked")
-        elif fault.kind == "frozen":
-            self._meanwhile(self._freeze(process, fault.for_s))
-        elif fault.kind in {"abort", "abort the task", "pause", "resume"}:
-            self._meanwhile(self._interfere(fault.kind))
-        else:
-            self._meanwhile(cause(self, fault))
-
-    async def _freeze(self, process: Process, for_s: float) -> None:
-        """Freeze the process. Another one runs beside it from then on."""
-        process.freeze()
-        self.invariants.note(f"FAULT {process.name} is frozen")
-        if not any(one.alive and one.thawed is None for one in self.processes):
-            self.spawn(reap=False)
-        await self.clock.sleep(for_s)
-        self.invariants.note(f"{process.name} wakes up")
-        process.thaw()
-
-    # requests
-
-    async def _ask(self, name: str, request: Callable[[Service], Awaitable[T]]) -> T | None:
-        """Send a request to some process. Return its answer, None if it has refused or died."""
-        while not (listening := [one for one in self.processes if one.alive and one.listens and one.thawed is None]):
-            await self.clock.sleep(1)
-        process = self.dice.choice(listening)
-        self.invariants.note(f"a person asks {process.name}: {name}")
-        answer = process.begin(request)
-        self._event(process, "abort" if name.startswith("abort") else "request")
-        await asyncio.wait([answer], timeout=_LONGEST_S)
-        if not answer.done():
-            self.invariants.violated(f"the request to {name} gets no answer")
-            return None
-        error = KilledError() if answer.cancelled() else answer.exception()
-        if error is None:
-            return answer.result()
-        if not process.alive:
-            self.invariants.note(f"no answer: {name}")
-        elif isinstance(error, ShardliftError) and not isinstance(error, StoreError):
-            findings = error.findings if isinstance(error, RefusedError) else ()
-            self._failed(f"the request to {name}", "; ".join((error.message, *map(str, findings))))
-        else:
-            self.invariants.violated(f"the request to {name} fails: {error!r}")
-        return None
+    async def _happen(self, fault: Fault) -> None:
+        asks = fault.kind in {"abort", "abort the task", "pause", "resume"}
+        await (self._interfere(fault.kind) if asks else cause(self, fault))
 
     def _failed(self, what: str, why: str) -> None:
         """Repair the hosts if they are the cause. A database that takes no write is never a reason to fail."""

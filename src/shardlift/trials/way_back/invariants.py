@@ -1,0 +1,232 @@
+"""What must hold around a downtime, a rollback and a rejection, besides the invariants of each task."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+
+from shardlift.model import Cluster, Plan, Task, TaskKind, TaskStatus
+from shardlift.simulator.parts import Group, SimNode
+from shardlift.simulator.world import World
+from shardlift.store.codec import plan_from
+from shardlift.trials.cluster import OLD
+from shardlift.trials.invariants import Invariants
+from shardlift.trials.process import Process
+from shardlift.trials.time import VirtualClock
+from shardlift.trials.way_back.scenario import WayBackScenario, Wish
+
+_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")  # Shardlift draws these, not the seed
+_NEWEST = "SELECT {} FROM task ORDER BY sequence DESC LIMIT 1"
+_WISHES = {
+    TaskKind.UPGRADING: Wish.UPGRADE,
+    TaskKind.REBOOTING: Wish.RESTART,
+    TaskKind.ROLLING_BACK: Wish.ROLLBACK,
+    TaskKind.REJECTING: Wish.REJECTION,
+}
+
+
+class WayBackInvariants(Invariants):
+    """Follows the newest task (`task_id`, `wish`, `plan`, `status`), and `kept`, the upgrade in `Cluster.kept`.
+
+    `asked`: all that the operator has requested. `changed`: a node has got the new version since the files were kept.
+    `unguarded`: another client has removed the canary's exclusion.
+    """
+
+    def __init__(self, scenario: WayBackScenario, world: World, clock: VirtualClock, database: Path) -> None:
+        super().__init__(world, clock, database, str(OLD.version))
+        self.expected = {(layer, key): value for layer, key, value in scenario.settings}
+        self.task_id, self.wish, self.status = "", scenario.wishes[0], TaskStatus.SUCCESS
+        self.plan = Plan("", scenario.strategy, "", ())
+        self.kept: str | None = None
+        self.asked: set[Wish] = set()
+        self.changed = self.unguarded = False
+        self._scenario = scenario
+        self._pids: set[int] = set()  # of the processes that ran when the task began
+        self._first_stop = self._returning = self._confirmed = False
+        self._returns = self._undone = 0
+        self._documents_at_stop: dict[Group, int] = {}
+        self._documents_found: dict[Group, int] = {}
+        self._settings_at_stop: dict[tuple[str, str], str] = {}
+        self._empty_canary: SimNode | None = None
+
+    def note(self, line: str) -> None:
+        super().note(_ID.sub("ID", line))
+
+    # after each commit
+
+    def committed(self) -> str:
+        """Check what has been stored. Return an event such as `rollback begins` or `upgrade ends`, or nothing."""
+        self.world.advance()
+        self._follow_kept()
+        task_id, status = self.stored(_NEWEST.format("id, status")) or ("", self.status)
+        before, self.status = self.status, TaskStatus(status)
+        if task_id != self.task_id:
+            self.task_id = task_id
+            self._begins()
+            return f"{self.wish} begins"
+        if self.status is before or self.status is TaskStatus.RUNNING:
+            return ""
+        self.note(f"-- the {self.wish} ends: {self.status}")
+        if self.status is TaskStatus.SUCCESS and self.wish is Wish.ROLLBACK:
+            self._rolled_back()
+        return f"{self.wish} ends"
+
+    def _begins(self) -> None:
+        kind, plan = self.stored(_NEWEST.format("kind, plan"))
+        self.wish, self.plan = _WISHES[TaskKind(kind)], plan_from(json.loads(plan))
+        self.note(f"-- the {'automatic ' if self.plan.automatic else ''}{self.wish} begins")
+        self.planned(self.plan)
+        self._pids = {node.pid for node in self.world.nodes.values() if node.pid}
+        self._first_stop = True
+        if self.wish is not Wish.RESTART:
+            self.target = str((self._scenario.target if self.wish is Wish.UPGRADE else OLD).version)
+        if self.wish not in self.asked and not self.plan.automatic:
+            self.violated(f"a {self.wish} begins, but nobody has asked for it")
+        if self.wish is Wish.ROLLBACK:
+            self._confirmed |= not self.plan.automatic
+            if self.kept is None:
+                self.violated("a rollback begins, but nothing is kept")
+        if self.wish is Wish.REJECTION:
+            self._empty_canary = self.world.nodes[self.plan.nodes[0].name]
+
+    def _follow_kept(self) -> None:
+        """Invariant 3: once a node has changed, only `finalize` or a complete rollback ends the way back."""
+        (text,) = self.stored("SELECT kept FROM cluster")
+        before, self.kept = self.kept, None if text is None else json.loads(text)["task_id"]
+        if before is None or before == self.kept:
+            return
+        self.note("-- the way back ends")
+        nodes = self.world.nodes.values()
+        if self._returning:
+            if self.status is not TaskStatus.RUNNING or any(node.image_id != OLD.id for node in nodes):
+                self.violated("the way back ends in the middle of a rollback")
+        elif self.changed and Wish.FINALIZE not in self.asked:
+            self.violated("the way back ends, but nobody has asked for that")
+        elif self.changed and len({node.image_id for node in nodes}) > 1:
+            self.violated("the way back ends while only some nodes have the new version")
+        self.changed = self._returning = False
+
+    def _rolled_back(self) -> None:
+        """Invariant 1: the nodes have found exactly the documents of their stop, and only a person lets others go."""
+        if self._documents_found != self._documents_at_stop:
+            self.violated(f"the rollback has found {self._documents_found}, but the stop had {self._documents_at_stop}")
+        if (undone := self.world.undone_writes - self._undone) and not self._confirmed:
+            self.violated(f"an automatic rollback has lost {undone} acknowledged writes")
+        self._undone, self._confirmed = self.world.undone_writes, False
+
+    # before each effect
+
+    def effect(self, process: Process, call: str, where: str) -> None:
+        self.world.advance()
+        super().effect(process, call, where)
+        if call == "host.free kept" and self.kept in self.world.nodes[where].kept.keys() - self._freed_keys(where):
+            self.violated(f"the kept files of {where} are freed, but the cluster may still roll back")
+        if not self.plan.downtime:
+            return
+        if call == "host.keep data":
+            self._settings_at_stop = dict(self.expected)
+            if self.changed:
+                self.violated(f"the data of {where} is kept anew after a node has got the new version")
+        if call == "host.switch" and not self.changed and self.kept is not None:
+            self._all_kept(where)
+        if call == "host.switch" and self.kept is None and Wish.FINALIZE not in self.asked:
+            self.violated(f"{where} gets the new version without a way back")
+        if call == "host.return":
+            self._may_return(self.world.nodes[where])
+        if call == "host.start" and self.wish is Wish.ROLLBACK and self._returning:
+            self._all_returned(where)
+
+    def _freed_keys(self, name: str) -> set[str]:
+        """Return the key in use if the host also has files of an earlier upgrade: the call may mean those."""
+        keys = set(self.world.nodes[name].kept)
+        return keys if len(keys) > 1 else set()
+
+    def _may_stop(self, name: str) -> None:
+        """In a downtime, a node may stop once the load balancer has let it go, and all hosts keep the old release."""
+        if not self.plan.downtime:
+            super()._may_stop(name)
+            return
+        first, self._first_stop = self._first_stop, False
+        nodes = self.world.nodes.values()
+        served = [one.name for one in nodes if one.holds_data and one.name not in self.world.without_clients]
+        if first and self._scenario.hooked and served and not self.plan.automatic:
+            self.violated(f"{name} is stopped while the load balancer sends clients to {', '.join(served)}")
+        if first and self.plan.keeps and (bare := [one.name for one in nodes if self.task_id not in one.kept]):
+            self.violated(f"{name} is stopped before {', '.join(bare)} has kept its release")
+
+    def _all_kept(self, name: str) -> None:
+        """Before the first node changes, each host keeps the old release, and the data as it is now."""
+        self.changed = True
+        self._documents_at_stop = self._documents()
+        for node in self.world.nodes.values():
+            kept = node.kept.get(self.kept or "")
+            if kept is None or kept.tree is None or kept.image_id != OLD.id:
+                self.violated(f"{name} gets the new version before {node.name} is kept")
+            elif self._newer_than_kept(node):
+                self.violated(f"{name} gets the new version, but {node.name} has writes that are not kept")
+
+    def _may_return(self, node: SimNode) -> None:
+        self._returning = True
+        if running := [one.name for one in self.world.nodes.values() if one.pid in self._pids]:
+            self.violated(f"{node.name} returns before {', '.join(running)} has stopped")
+        if self.plan.automatic and self._newer_than_kept(node):
+            self.violated(f"an automatic rollback drops writes that {node.name} has accepted")
+
+    def _all_returned(self, name: str) -> None:
+        """Never do only some nodes return: Shardlift starts none before all have their old release."""
+        if newer := [one.name for one in self.world.nodes.values() if one.image_id != OLD.id]:
+            self.violated(f"{name} is started, but {', '.join(newer)} has not returned")
+
+    def _newer_than_kept(self, node: SimNode) -> bool:
+        tree = node.kept[self.kept or ""].tree
+        kept = {group: data.documents for group, data in (tree.disk if tree else ())}
+        now = {group: data.documents for group, data in node.disk.items()}
+        now |= {copy.group: copy.documents for copy in self.world.copies_on(node.name)}
+        return any(documents > kept.get(group, 0) for group, documents in now.items())
+
+    def _documents(self) -> dict[Group, int]:
+        return {group: shard.acknowledged for group, shard in self.world.shards.items()}
+
+    # after each event
+
+    def after_event(self, line: str) -> None:
+        super().after_event(line)
+        if self.world.returns != self._returns:
+            self._returns, self._documents_found = self.world.returns, self._documents()
+            self.expected = dict(self._settings_at_stop)
+            self.note(f"the cluster has its kept state again; {self.world.undone_writes} writes are undone")
+        canary = self._empty_canary
+        if canary is None or self.unguarded or canary.image_id == OLD.id:
+            return
+        if self.status is not TaskStatus.RUNNING:  # the end of a task ends its exclusion
+            self._empty_canary = None
+        elif self.world.placed_on(canary.name):
+            self.violated(f"the rejected canary {canary.name} takes a shard copy with the new version")
+
+    # at the end
+
+    def judge_all(self, task: Task, cluster: Cluster) -> None:
+        """Check the newest task, and that the kept files are all that is left of any task."""
+        world = self.world
+        if self._scenario.wishes[0] is not Wish.REJECTION or not world.transient:  # they end when all masters stop
+            self.expected = {
+                (layer, key): value
+                for (layer, key), value in self.expected.items()
+                if layer == "persistent" or key in world.transient
+            }
+        self.judge(task, stable=True)
+        if world.undone_writes != self._undone:
+            self.violated("the cluster has dropped writes, but no rollback has succeeded since")
+        for node in world.nodes.values():
+            if set(node.kept) != {self.kept} - {None}:
+                self.violated(f"{node.name} keeps the files of {len(node.kept)} upgrades, but `kept` is {self.kept}")
+        if world.without_clients:
+            self.violated(f"{', '.join(sorted(world.without_clients))} is still out of the load balancer")
+        if world.repository_disabled:
+            self.violated("the snapshot repository is still disabled")
+        recorded = {str(cluster.version)} == {self.target} and all(
+            node.image_id == world.nodes[node.name].image_id for node in cluster.nodes
+        )
+        if task.status is TaskStatus.SUCCESS and not recorded:
+            self.violated(f"the nodes run {self.target}, but Shardlift has recorded something else")
