@@ -5,18 +5,17 @@
 
 from __future__ import annotations
 
-import tempfile
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import structlog
 
 from shardlift.trials.__main__ import main
-from shardlift.trials.pool import run_trial, silence, trials
-from shardlift.trials.trial import make_template
+from shardlift.trials.pool import run_trial, trials
 from tests.support.clusters.mutations import MUTATIONS
 from tests.support.clusters.path_mutations import PATH_MUTATIONS
+from tests.support.clusters.trials import template
+
+__all__ = ["template"]
 
 # For each bug, a seed that finds it.
 FOUND_BY = {
@@ -52,16 +51,6 @@ PATH_FOUND_BY = {
     "task does not prepare": (1_000_014, "without a good rehearsal"),
     "write block stays": (1_000_289, "half-built indices are left"),
 }
-
-
-@pytest.fixture(scope="module")
-def template() -> Iterator[Path]:
-    """An empty database, in memory if possible."""
-    memory = Path("/dev/shm")
-    with tempfile.TemporaryDirectory(prefix="shardlift-test-", dir=memory if memory.is_dir() else None) as home:
-        silence()
-        yield make_template(Path(home))
-        structlog.reset_defaults()  # later tests in this process read logs
 
 
 @pytest.mark.parametrize("bug", sorted(MUTATIONS))

@@ -112,6 +112,7 @@ class MishapTrial(Trial, ABC):
         if fault.kind == "killed":
             if process.name.startswith("worker") and process.alive:  # nobody starts it again
                 self.invariants.note(f"KILLED {process.name} at its point {process.points}: {process.last_point}")
+            self.down_s = fault.for_s
             process.kill()
         elif fault.kind == OUTAGE:
             if not self._outage.left_s:

@@ -81,6 +81,7 @@ class Trial:
         self.processes: list[Process] = []
         self.interceptors: list[TrialInterceptor] = []
         self.kills = 0
+        self.down_s = 0.0  # how much later than usual the next control plane starts
         self.retries = 0
         self._background: list[asyncio.Task[None]] = []
         self.over = asyncio.Event()
@@ -116,7 +117,7 @@ class Trial:
             await process.dead.wait()
             self.kills += 1
             self.invariants.note(f"KILLED {process.name} at its point {process.points}: {process.last_point}")
-            await self.clock.sleep(self.dice.uniform(*_RESTART_S))
+            await self.clock.sleep(self.dice.uniform(*_RESTART_S) + self.down_s)
             process = self.spawn(reap=True)
             self.invariants.note(f"started {process.name}")
 

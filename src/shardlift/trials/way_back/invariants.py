@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import json
 import re
+from datetime import datetime
 from pathlib import Path
 
-from shardlift.model import Cluster, Plan, Task, TaskKind, TaskStatus
+from shardlift.model import Cluster, Kept, Plan, Task, TaskKind, TaskStatus
 from shardlift.simulator.parts import Group, SimNode
 from shardlift.simulator.world import World
-from shardlift.store.codec import plan_from
+from shardlift.store.codec import from_json, plan_from
 from shardlift.trials.cluster import OLD
 from shardlift.trials.invariants import Invariants
 from shardlift.trials.process import Process
@@ -43,7 +44,9 @@ class WayBackInvariants(Invariants):
         self.changed = self.unguarded = False
         self._scenario = scenario
         self._pids: set[int] = set()  # of the processes that ran when the task began
-        self._first_stop = self._returning = self._confirmed = False
+        self._started: set[int] = set()  # of those that it has started since its last retry
+        self._first_stop = self._returned = self._returning = self._confirmed = self._one_stop = False
+        self._kept_at: datetime | None = None
         self._returns = self._undone = 0
         self._documents_at_stop: dict[Group, int] = {}
         self._documents_found: dict[Group, int] = {}
@@ -67,6 +70,7 @@ class WayBackInvariants(Invariants):
             return f"{self.wish} begins"
         if self.status is before or self.status is TaskStatus.RUNNING:
             return ""
+        self._started = set()
         self.note(f"-- the {self.wish} ends: {self.status}")
         if self.status is TaskStatus.SUCCESS and self.wish is Wish.ROLLBACK:
             self._rolled_back()
@@ -78,7 +82,7 @@ class WayBackInvariants(Invariants):
         self.note(f"-- the {'automatic ' if self.plan.automatic else ''}{self.wish} begins")
         self.planned(self.plan)
         self._pids = {node.pid for node in self.world.nodes.values() if node.pid}
-        self._first_stop = True
+        self._first_stop, self._returned, self._started = True, False, set()
         if self.wish is not Wish.RESTART:
             self.target = str((self._scenario.target if self.wish is Wish.UPGRADE else OLD).version)
         if self.wish not in self.asked and not self.plan.automatic:
@@ -93,18 +97,19 @@ class WayBackInvariants(Invariants):
     def _follow_kept(self) -> None:
         """Invariant 3: once a node has changed, only `finalize` or a complete rollback ends the way back."""
         (text,) = self.stored("SELECT kept FROM cluster")
-        before, self.kept = self.kept, None if text is None else json.loads(text)["task_id"]
+        kept = None if text is None else from_json(Kept, text)
+        before, self.kept = self.kept, kept.task_id if kept else None
+        if kept and self.changed and self._kept_at and kept.since > self._kept_at and not self.clock.jump_s:
+            self.violated(f"a rollback would lose the writes since {self._kept_at}, but Shardlift says {kept.since}")
         if before is None or before == self.kept:
             return
         self.note("-- the way back ends")
         nodes = self.world.nodes.values()
-        if self._returning:
-            if self.status is not TaskStatus.RUNNING or any(node.image_id != OLD.id for node in nodes):
-                self.violated("the way back ends in the middle of a rollback")
-        elif self.changed and Wish.FINALIZE not in self.asked:
-            self.violated("the way back ends, but nobody has asked for that")
-        elif self.changed and len({node.image_id for node in nodes}) > 1:
+        rolled_back = self._returning and self.status is TaskStatus.RUNNING and self._documents_found
+        if len({node.image_id for node in nodes}) > 1:
             self.violated("the way back ends while only some nodes have the new version")
+        elif self.changed and not (rolled_back or Wish.FINALIZE in self.asked):
+            self.violated("the way back ends, but nobody has asked for that")
         self.changed = self._returning = False
 
     def _rolled_back(self) -> None:
@@ -120,33 +125,33 @@ class WayBackInvariants(Invariants):
     def effect(self, process: Process, call: str, where: str) -> None:
         self.world.advance()
         super().effect(process, call, where)
-        if call == "host.free kept" and self.kept in self.world.nodes[where].kept.keys() - self._freed_keys(where):
+        if call == "host.free kept" and set(self.world.nodes[where].kept) == {self.kept}:
             self.violated(f"the kept files of {where} are freed, but the cluster may still roll back")
         if not self.plan.downtime:
             return
         if call == "host.keep data":
-            self._settings_at_stop = dict(self.expected)
-            if self.changed:
-                self.violated(f"the data of {where} is kept anew after a node has got the new version")
+            self._keeps(where)
         if call == "host.switch" and not self.changed and self.kept is not None:
             self._all_kept(where)
         if call == "host.switch" and self.kept is None and Wish.FINALIZE not in self.asked:
             self.violated(f"{where} gets the new version without a way back")
         if call == "host.return":
             self._may_return(self.world.nodes[where])
-        if call == "host.start" and self.wish is Wish.ROLLBACK and self._returning:
+        if call == "host.start" and self.wish is Wish.ROLLBACK:
             self._all_returned(where)
 
-    def _freed_keys(self, name: str) -> set[str]:
-        """Return the key in use if the host also has files of an earlier upgrade: the call may mean those."""
-        keys = set(self.world.nodes[name].kept)
-        return keys if len(keys) > 1 else set()
+    def done(self, call: str, where: str) -> None:
+        super().done(call, where)
+        if call == "host.start":
+            self._started.add(self.world.nodes[where].pid or 0)
 
     def _may_stop(self, name: str) -> None:
         """In a downtime, a node may stop once the load balancer has let it go, and all hosts keep the old release."""
         if not self.plan.downtime:
             super()._may_stop(name)
             return
+        if self.wish is Wish.RESTART and self.world.nodes[name].pid in self._started:
+            self.violated(f"{name} is restarted twice")
         first, self._first_stop = self._first_stop, False
         nodes = self.world.nodes.values()
         served = [one.name for one in nodes if one.holds_data and one.name not in self.world.without_clients]
@@ -155,27 +160,41 @@ class WayBackInvariants(Invariants):
         if first and self.plan.keeps and (bare := [one.name for one in nodes if self.task_id not in one.kept]):
             self.violated(f"{name} is stopped before {', '.join(bare)} has kept its release")
 
+    def _keeps(self, name: str) -> None:
+        """Note what the cluster has as a node is kept. For the last one, that is what a rollback must bring back."""
+        if self.changed:
+            self.violated(f"the data of {name} is kept anew after a node has got the new version")
+        self._documents_at_stop, self._documents_found = self._documents(), {}
+        self._settings_at_stop, self._kept_at = dict(self.expected), self.clock.now()
+        others = [one for one in self.world.nodes.values() if one.name != name and self.kept in one.kept]
+        self._one_stop = not any(map(self._newer_than_kept, others))
+
     def _all_kept(self, name: str) -> None:
-        """Before the first node changes, each host keeps the old release, and the data as it is now."""
+        """Before the first node changes, each host keeps the old release, and all keep the data of the same moment."""
         self.changed = True
-        self._documents_at_stop = self._documents()
+        if not self._one_stop:
+            self.violated(f"{name} gets the new version, but the kept data of the nodes is of different stops")
         for node in self.world.nodes.values():
             kept = node.kept.get(self.kept or "")
             if kept is None or kept.tree is None or kept.image_id != OLD.id:
                 self.violated(f"{name} gets the new version before {node.name} is kept")
-            elif self._newer_than_kept(node):
-                self.violated(f"{name} gets the new version, but {node.name} has writes that are not kept")
 
     def _may_return(self, node: SimNode) -> None:
-        self._returning = True
+        self._returning = self._returned = True
         if running := [one.name for one in self.world.nodes.values() if one.pid in self._pids]:
             self.violated(f"{node.name} returns before {', '.join(running)} has stopped")
         if self.plan.automatic and self._newer_than_kept(node):
             self.violated(f"an automatic rollback drops writes that {node.name} has accepted")
 
     def _all_returned(self, name: str) -> None:
-        """Never do only some nodes return: Shardlift starts none before all have their old release."""
-        if newer := [one.name for one in self.world.nodes.values() if one.image_id != OLD.id]:
+        """Never do only some nodes return: Shardlift starts none before all have their old release.
+
+        Before any has returned, it may start a cluster again of which it has stopped all nodes.
+        """
+        nodes = self.world.nodes.values()
+        if not self._returned and len(self._pids) == len(nodes):
+            return
+        if newer := [one.name for one in nodes if one.image_id != OLD.id]:
             self.violated(f"{name} is started, but {', '.join(newer)} has not returned")
 
     def _newer_than_kept(self, node: SimNode) -> bool:

@@ -132,10 +132,8 @@ def draw_way_back(seed: int) -> WayBackScenario:
     first = dice.choices((Wish.UPGRADE, Wish.REJECTION, Wish.RESTART), (7, 2, 1))[0]
     wishes = (first, *(dice.choice(_AFTERWARDS) if first is Wish.UPGRADE else ()))
     rejects, calm = first is Wish.REJECTION, dice.random() < 1 / 10
-    nodes = tuple(
-        NodeDraw(roles, "zone-a", dice.choice((2.0, 4.0, 8.0)))
-        for roles in dice.choice(_ROLLING if rejects else _SMALL)
-    )
+    shape = dice.choice(_ROLLING if rejects else _SMALL)
+    nodes = tuple(NodeDraw(roles, "zone-a", dice.choice((2.0, 4.0, 8.0))) for roles in shape)
     names = [f"node-{at}" for at in range(1, len(nodes) + 1)]
     broken = dice.choice(names) if first is Wish.UPGRADE and dice.random() < 1 / 3 else ""
     most = min(sum("data" in node.roles for node in nodes) - 1, 1)

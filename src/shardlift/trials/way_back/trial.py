@@ -27,7 +27,7 @@ from shardlift.trials.way_back.scenario import WayBackScenario, Wish
 _LONGEST_S = 2 * 3600.0
 _LOOK_S = 8.0
 _CALM_S = 15.0
-_TRIES_MAX = 20
+_TRIES_MAX = 12
 _LIMITS = {"safety_timeout_s": 60, "boot_timeout_s": 90, "rejoin_timeout_s": 90}
 # How long hosts work. Others can interfere only while time passes.
 _HOST_S = {"host.keep release": 2.0, "host.keep data": 1.0, "host.switch": 12.0, "host.return": 12.0}

@@ -1,0 +1,23 @@
+"""What tests need to run trials."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import structlog
+
+from shardlift.trials.pool import silence
+from shardlift.trials.trial import make_template
+
+
+@pytest.fixture(scope="module")
+def template() -> Iterator[Path]:
+    """An empty database, in memory if possible."""
+    memory = Path("/dev/shm")
+    with tempfile.TemporaryDirectory(prefix="shardlift-test-", dir=memory if memory.is_dir() else None) as home:
+        silence()
+        yield make_template(Path(home))
+        structlog.reset_defaults()  # later tests in this process read logs
