@@ -40,6 +40,16 @@ async def test_a_local_node_returns_to_what_it_has_kept() -> None:
             await driver.verify_kept(replace(node, id="another"), key=KEY)
 
         await driver.return_to_kept(node, key=KEY, attempt="rollback-1")
+        assert await driver.data_untouched(node, key=KEY)
+        # A return that breaks off remembers whether the data was untouched before it.
+        ended = next(host.root.rglob("returned"))
+        ended.with_name("returned.new").mkdir()
+        with pytest.raises(DriverError, match="cannot end the return"):
+            await driver.return_to_kept(node, key=KEY, attempt="rollback-2")
+        (data / "nodes/0/indices/a/0/translog/translog.ckp").unlink()
+        assert await driver.data_untouched(node, key=KEY)
+        ended.with_name("returned.new").rmdir()
+        await driver.return_to_kept(node, key=KEY, attempt="rollback-2")
         await driver.free_kept(node, key=KEY)
         after = host.tree()
         assert {name: after.get(name) for name in before} == before

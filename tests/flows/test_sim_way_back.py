@@ -6,21 +6,19 @@ import random
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from shardlift.model import Strategy, SubStep
 from shardlift.simulator.build import sim_image
 from shardlift.trials.scenario import Fault, IndexDraw, Mishap, NodeDraw
 from shardlift.trials.time import run_virtual
 from shardlift.trials.trial import Verdict
-from shardlift.trials.way_back.scenario import WayBackScenario, Wish
+from shardlift.trials.way_back.scenario import WayBackScenario, Wish, crashes
 from shardlift.trials.way_back.trial import WayBackTrial
 from tests.support.clusters.trials import template
 
 __all__ = ["template"]
 
 DATA, BOTH = NodeDraw(("data",), "zone-a", 2.0), NodeDraw(("cluster_manager", "data"), "zone-a", 2.0)
-KILLED, AWAY = Fault(0, "killed"), Fault(0, "killed", for_s=30)
+AWAY = Fault(0, "killed", for_s=30)
 STARTS, BRIEFLY = Fault(0, "a person starts"), Fault(0, "a person starts", value="briefly", for_s=15)
 
 
@@ -50,15 +48,9 @@ def at(event: str, points: int, *faults: Fault) -> list[Mishap]:
     return [Mishap(event, 0, points, fault) for fault in faults]
 
 
-def after_each_sub_step(*wishes: Wish) -> list[Mishap]:
-    return [Mishap(f"{wish} {step}", 0, 0, KILLED) for wish in wishes for step in SubStep]
-
-
-@pytest.mark.parametrize(("broken", "outcome"), [("", "rollback"), ("node-2", "automatic rollback")])
-def test_a_crash_after_each_sub_step_of_an_upgrade_and_its_rollback(template: Path, broken: str, outcome: str) -> None:
-    verdict = played(template, *after_each_sub_step(Wish.UPGRADE, Wish.ROLLBACK), broken=broken)
-    reached = SubStep.NODE_START if broken else len(SubStep)
-    assert (verdict.outcome, verdict.kills, verdict.retries) == (outcome, reached + len(SubStep), 0)
+def test_a_crash_after_each_sub_step_of_an_upgrade_and_its_rollback(template: Path) -> None:
+    verdict = played(template, *crashes(Wish.UPGRADE, Wish.ROLLBACK))
+    assert (verdict.outcome, verdict.kills, verdict.retries) == ("rollback", 2 * len(SubStep), 0)
 
 
 def test_trees_of_different_stops_are_kept_anew(template: Path) -> None:

@@ -384,7 +384,7 @@ class Keeper(Driver):
     async def data_untouched(self, node: Node, *, key: str) -> bool:
         """Return whether it is certain that no engine has opened or created a shard copy since `keep_data`.
 
-        The node may run. Folders that the new version has only moved count as untouched.
+        The node may run. Folders that the new version has only moved count as untouched, and so does a return.
         """
 
     @abstractmethod

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from shardlift.errors import DriverError, EngineError
 from shardlift.execution.context import StepContext
+from shardlift.execution.downtime.rollback import RAN
 from shardlift.execution.downtime.state import Downtime
 from shardlift.hosts.at_once import on_each
 from shardlift.model import Node, SubStep, TaskKind
@@ -30,7 +31,11 @@ async def after_failure(downtime: Downtime, ctx: StepContext) -> AfterFailure:
         await downtime.journal.give_up_kept()  # a retry keeps all anew
     if task.policy.operated or task.plan.automatic or downtime.begun(SubStep.NODE_SHUTDOWN) is None:
         return AfterFailure()
-    if not downtime.changed and not downtime.done(SubStep.PLUGIN_INSTALLATION):
+    # A rollback may have found nodes that were stopped half-upgraded, or half of them returned.
+    ran = not downtime.rolls_back or all(
+        downtime.rows[name, SubStep.SAFETY_CHECK].evidence.get(RAN) for name in task.total
+    )
+    if ran and not downtime.changed and not downtime.done(SubStep.PLUGIN_INSTALLATION):
         return AfterFailure(await _start_again(downtime, ctx))
     if task.kind is not TaskKind.UPGRADING:
         return AfterFailure()

@@ -21,6 +21,8 @@ from shardlift.model import Cluster, NodePlan, Plan, Policy, SubStep, Task, Task
 from shardlift.text.printed import command
 from shardlift.text.readable import some
 
+RAN = "ran"
+"""Key in the evidence of sub-step 1: whether the node ran before the rollback."""
 _ELSE_SNAPSHOT = "restore a snapshot into a new cluster instead"
 
 
@@ -106,7 +108,10 @@ class RollbackSteps:
         if ctx.node.name == self._downtime.task.total[0]:
             await require_same_nodes(ctx.cluster, ctx.engine, self._downtime.task.total)
         await ctx.keeper.verify_kept(ctx.node, key=self._key)
-        return Outcome(f"The host has all that {ctx.image.reference} needs, and no kept file has changed.")
+        return Outcome(
+            f"The host has all that {ctx.image.reference} needs, and no kept file has changed.",
+            {RAN: await ctx.hosts.process(ctx.node) is not None},
+        )
 
     async def _require_kept(self, ctx: StepContext) -> None:
         if ctx.cluster.kept is None or ctx.cluster.kept.task_id != self._key:
@@ -121,7 +126,7 @@ class RollbackSteps:
     async def _require_no_write(self, ctx: StepContext) -> None:
         """Shardlift has stopped all nodes before this task. Nobody has agreed to lose what they did after that."""
         ran = await ctx.hosts.process(ctx.node) is not None
-        if ran or not (self._downtime.changed or await ctx.keeper.data_untouched(ctx.node, key=self._key)):
+        if ran or not await ctx.keeper.data_untouched(ctx.node, key=self._key):
             raise StepFailedError(
                 "someone has started the node, so it may have accepted writes that a rollback would lose",
                 remedy=f"if you can do without them, run `{command('shardlift task rollback {}', ctx.cluster.name)}`",

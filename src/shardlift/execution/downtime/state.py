@@ -48,7 +48,9 @@ class Downtime:
     @property
     def must_finish(self) -> bool:
         """Whether an abort would leave nodes stopped that only Shardlift starts."""
-        stopped = bool(self.done(SubStep.NODE_SHUTDOWN)) or self.changed or self.task.plan.automatic
+        stops = (self.rows[name, SubStep.NODE_SHUTDOWN] for name in self.task.total)
+        stopped = any(row.begin and row.status is not StepStatus.RUNNING for row in stops)  # or reopened since
+        stopped = stopped or self.changed or self.task.plan.automatic
         return stopped and not self.task.policy.operated
 
     def begun(self, step: SubStep) -> datetime | None:
@@ -84,23 +86,32 @@ class Downtime:
         return not self.changed and len(await self.running()) == len(self.task.total)
 
     async def may_abort_before(self, step: SubStep) -> bool:
-        return step <= SubStep.NODE_SHUTDOWN and not self.must_finish and await self.in_service()
+        return step <= SubStep.NODE_SHUTDOWN and not self.task.plan.automatic and await self.in_service()
 
     async def resume(self) -> None:
         """Reopen the sub-steps whose results hold no more, because someone has started a node or freed the files."""
+        if self.begun(SubStep.NODE_SHUTDOWN) and not self.begun(SubStep.DATA_MIGRATION):
+            await self._begin_anew()
         if self.task.policy.operated or not self.done(SubStep.DATA_MIGRATION):
+            return
+        if self.rolls_back:
+            # Old and new nodes may have met, even if none runs now. One that returned alone would lack their writes.
+            if self.done(SubStep.NODE_SHUTDOWN) and len(self.done(SubStep.NODE_REPLACEMENT)) < len(self.task.total):
+                await self._reopen(self.task.total, SubStep.NODE_REPLACEMENT)
             return
         stopped = self.done(SubStep.NODE_SHUTDOWN) - self.done(SubStep.PLUGIN_INSTALLATION)
         started = stopped and stopped & await self.running()
-        if not self.changed:
-            freed = self.task.plan.keeps is not None and not await self.journal.kept()
-            if started or freed:  # trees of different stops would not fit together
-                await self._reopen(self.task.total, SubStep.NODE_SHUTDOWN)
-        elif not self.rolls_back:
+        if self.changed:
             await self._reopen(started, SubStep.NODE_SHUTDOWN)
-        elif started and len(self.done(SubStep.NODE_REPLACEMENT)) < len(self.task.total):
-            # Old and new nodes may have met. One that returned now would count as in sync, and lack writes.
-            await self._reopen(self.task.total, SubStep.NODE_REPLACEMENT)
+        elif started or (self.task.plan.keeps is not None and not await self.journal.kept()):
+            await self._reopen(self.task.total, SubStep.NODE_SHUTDOWN)  # trees of different stops do not fit together
+
+    async def _begin_anew(self) -> None:
+        """Forget the failed stop after which all nodes ran again. Else a node that is away now would go unchecked."""
+        for name in self.task.total:
+            await self.context.journal.returned(self.task.id, name)
+        for key, row in self.rows.items():
+            self.rows[key] = replace(row, status=StepStatus.WAITING, begin=None, end=None, progress={})
 
     async def _reopen(self, names: Iterable[str], last: SubStep) -> None:
         if names := sorted(names):

@@ -6,17 +6,17 @@ import asyncio
 from dataclasses import replace
 
 from shardlift.errors import EngineError, ShardliftError
-from shardlift.execution.context import Outcome, Step, StepContext, Steps, not_needed
+from shardlift.execution.context import Outcome, Step, StepContext, StepFailedError, Steps, not_needed
 from shardlift.execution.downtime.rejoin import Rejoin
 from shardlift.execution.downtime.state import Downtime
 from shardlift.execution.host_work import host_work
 from shardlift.execution.steps.allocation_hold import allocation_hold
-from shardlift.execution.steps.node_replacement import node_replacement
 from shardlift.execution.steps.node_shutdown import require_means, snapshots_end
 from shardlift.execution.steps.safety_check import safety_check
 from shardlift.execution.steps.traffic_removal import traffic_removal
+from shardlift.hosts.at_once import on_each
 from shardlift.model import Kept, SubStep
-from shardlift.text.readable import size
+from shardlift.text.readable import size, some
 
 _KEPT_BYTES = "kept_bytes"
 _IDENTITY = ("ephemeral_id", "node_id", "version")
@@ -31,17 +31,21 @@ class DowntimeSteps:
         self._turn = asyncio.Lock()
         self._checked = self._may_stop = False
         self._refusal: ShardliftError | None = None
+        self._first_try = downtime.begun(SubStep.NODE_SHUTDOWN) is None
+        self._kept_bytes: dict[str, int] = {}
 
     @property
     def steps(self) -> Steps:
+        removal: Step = traffic_removal  # also within a downtime: after a failure, clients return to the nodes that run
+        if self._downtime.task.policy.operated:
+            removal = self._in_service(SubStep.TRAFFIC_REMOVAL, removal)
         return {
             SubStep.DATA_MIGRATION: self._keep_release,
             SubStep.SAFETY_CHECK: self._in_service(SubStep.SAFETY_CHECK, self._safety_check),
             SubStep.MASTER_HANDOVER: not_needed("all nodes stop"),
-            SubStep.TRAFFIC_REMOVAL: self._in_service(SubStep.TRAFFIC_REMOVAL, traffic_removal),
+            SubStep.TRAFFIC_REMOVAL: removal,
             SubStep.ALLOCATION_HOLD: self._in_service(SubStep.ALLOCATION_HOLD, self._allocation_hold),
             SubStep.NODE_SHUTDOWN: self._shutdown,
-            SubStep.NODE_REPLACEMENT: self._replacement,
             **Rejoin(self._downtime).steps,
         }
 
@@ -60,6 +64,7 @@ class DowntimeSteps:
 
     async def _keep_release(self, ctx: StepContext) -> Outcome:
         """Keep the old release. That may need a download, so it comes while the clients are still there."""
+        self._first_try = self._downtime.begun(SubStep.NODE_SHUTDOWN) is None  # `resume` may have changed that
         if self._downtime.task.plan.keeps is None or self._downtime.changed:
             return Outcome("Not needed: each node keeps its shard copies.")
         kept = self._kept()
@@ -70,15 +75,14 @@ class DowntimeSteps:
         await ctx.keeper.keep_release(ctx.node, key=ctx.task_id)
         return Outcome(f"No shard copy moves. The host keeps {kept.release}, with its plugins and its configuration.")
 
-    def _kept(self) -> Kept:
-        downtime, cluster = self._downtime, self._downtime.context.cluster
-        task, stops = downtime.task, (downtime.rows[node.name, SubStep.NODE_SHUTDOWN] for node in downtime.nodes)
+    def _kept(self, size_bytes: int = 0) -> Kept:
+        downtime, task, cluster = self._downtime, self._downtime.task, self._downtime.context.cluster
         return Kept(
             task_id=task.id,
             image_id=str(task.plan.keeps),
             release=f"{cluster.engine}:{task.plan.nodes[0].from_version or cluster.version}",
             since=downtime.begun(SubStep.NODE_SHUTDOWN) or downtime.context.clock.now(),
-            size_bytes=sum(int(str(row.evidence.get(_KEPT_BYTES, 0))) for row in stops),
+            size_bytes=size_bytes,
         )
 
     async def _safety_check(self, ctx: StepContext) -> Outcome:
@@ -102,11 +106,28 @@ class DowntimeSteps:
             return replace(stopped, evidence={**ctx.evidence_of(SubStep.NODE_SHUTDOWN), **stopped.evidence})
         await ctx.report({"waiting_for": "the host to keep the data folder"})
         ctx.check_lease()
-        kept_bytes = await ctx.keeper.keep_data(ctx.node, key=ctx.task_id)
+        kept_bytes = self._kept_bytes[ctx.node.name] = await ctx.keeper.keep_data(ctx.node, key=ctx.task_id)
+        await self._after_last_tree(ctx)
         return Outcome(
             f"{stopped.desc} The host keeps its data ({size(kept_bytes)}).",
             {**stopped.evidence, _KEPT_BYTES: kept_bytes},
         )
+
+    async def _after_last_tree(self, ctx: StepContext) -> None:
+        """Once all nodes are kept, require that their trees are of one moment, and record that time and their size."""
+        downtime, stop = self._downtime, SubStep.NODE_SHUTDOWN
+        sizes = {name: int(str(downtime.rows[name, stop].evidence[_KEPT_BYTES])) for name in downtime.done(stop)}
+        sizes |= self._kept_bytes
+        if len(sizes) < len(downtime.nodes):
+            return
+        others = [node for node in downtime.nodes if node.name != ctx.node.name]
+        untouched = await on_each(others, lambda node: ctx.keeper.data_untouched(node, key=ctx.task_id))
+        if ran := [node.name for node, same in zip(others, untouched, strict=True) if not same]:
+            raise StepFailedError(
+                f"someone started {some(ran)} before all nodes had stopped, so the kept data does not fit together",
+                remedy="retry, and start no node until the task has ended",
+            )
+        await downtime.journal.keeping(self._kept(sum(sizes.values())))
 
     async def _before_first_stop(self, ctx: StepContext) -> None:
         """Decide once, for all nodes, whether they may stop. What an earlier run has done may be hours old."""
@@ -116,7 +137,9 @@ class DowntimeSteps:
             if self._may_stop:
                 return
             try:
-                if await self._downtime.in_service() and not await _stopped_by_others(ctx):
+                whole = await self._downtime.in_service()
+                self._checked &= whole  # a node has died since
+                if (whole or self._first_try) and not await _stopped_by_others(ctx):
                     await self._check_again(ctx)
             except EngineError:
                 raise
@@ -132,14 +155,6 @@ class DowntimeSteps:
                 await traffic_removal(replace(ctx, node=node))
             await allocation_hold(ctx)
         await snapshots_end(ctx)
-
-    async def _replacement(self, ctx: StepContext) -> Outcome:
-        journal = self._downtime.journal
-        if ctx.node.name == self._first and self._downtime.task.plan.keeps is not None:
-            kept = await journal.kept()
-            if kept is not None and not kept.size_bytes:  # only now are time and size known
-                await journal.keeping(self._kept())
-        return await node_replacement(ctx)
 
 
 async def _stopped_by_others(ctx: StepContext) -> bool:

@@ -102,7 +102,14 @@ class WayBack:
             return f"it does not answer ({error.message})"
         if len(releases := sorted({f"{member.engine}:{member.version}" for member in members})) > 1:
             return f"its nodes run {some(releases)}"
-        return "it is red" if health.status is Health.RED else None
+        if health.status is Health.RED:
+            return "it is red"
+        away = [node for node in cluster.nodes if node.name not in {member.name for member in members}]
+        _, tasks = await self._store.tasks(cluster.id, limit=_LOOKED_AT_MAX)
+        changes = (one for one in tasks if one.kind in NEW_IMAGE and _has_changed(one))
+        if away and (last := next(changes, None)) and last.status is not TaskStatus.SUCCESS:
+            return f"task {last.id} has not finished, and {some([node.name for node in away])} is not in the cluster"
+        return None
 
     async def _found(self, task: Task) -> tuple[Cluster, Kept]:
         cluster = await self._store.cluster(task.cluster_id)
@@ -119,6 +126,11 @@ class WayBack:
         return cluster, cluster.kept
 
 
+def _has_changed(task: Task) -> bool:
+    """Whether the task may have given a node another release."""
+    return any(row.begin for row in task.steps if row.order == _CHANGE)
+
+
 def _nothing_kept(cluster: Cluster, last: Task | None) -> RefusedError:
     """`last`: the newest task that has given its nodes another image."""
     remedy = "a snapshot from before the upgrade leads back, into a new cluster: see `shardlift docs way-back`"
@@ -130,7 +142,7 @@ def _nothing_kept(cluster: Cluster, last: Task | None) -> RefusedError:
         why = "a rolling upgrade keeps none"
     elif last.kind is TaskKind.UPGRADING and last.plan.keeps is None:
         why = "its upgrade could keep none, and relies on a snapshot"
-    elif last.kind is TaskKind.UPGRADING and not any(row.begin for row in last.steps if row.order == _CHANGE):
+    elif last.kind is TaskKind.UPGRADING and not _has_changed(last):
         why, remedy = "its upgrade has changed no node", "there is nothing to undo"
     else:
         why = "`shardlift task finalize` has freed them"

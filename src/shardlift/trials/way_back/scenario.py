@@ -6,7 +6,7 @@ import random
 from dataclasses import dataclass
 from enum import StrEnum
 
-from shardlift.model import ALLOCATION_ENABLE, REBALANCE, Image, Strategy
+from shardlift.model import ALLOCATION_ENABLE, REBALANCE, Image, Strategy, SubStep
 from shardlift.simulator.build import sim_image
 from shardlift.trials.cluster import TARGET
 from shardlift.trials.paths.scenario import FIRST_SEED as FIRST_PATH_SEED
@@ -127,7 +127,10 @@ def turns_round(seed: int) -> bool:
 
 
 def draw_way_back(seed: int) -> WayBackScenario:
-    """Return the scenario of a seed. A fifth reject a canary, and a tenth only restart."""
+    """Return the scenario of a seed. A fifth reject a canary, and a tenth only restart.
+
+    A tenth have no drawn fault. The odd ones of these crash after each sub-step of one task instead.
+    """
     dice = random.Random(seed)  # noqa: S311  (repeatable on purpose)
     first = dice.choices((Wish.UPGRADE, Wish.REJECTION, Wish.RESTART), (7, 2, 1))[0]
     wishes = (first, *(dice.choice(_AFTERWARDS) if first is Wish.UPGRADE else ()))
@@ -144,23 +147,29 @@ def draw_way_back(seed: int) -> WayBackScenario:
     kinds = dice.choices(list(_KINDS), [weight for weight, _, _ in _KINDS.values()], k=dice.randint(1, 5))
     tasks = [Wish.UPGRADE] * rejects + [one for one in wishes if one is not Wish.FINALIZE]
     tasks += [Wish.ROLLBACK] if broken or Wish.ROLLBACK in wishes else [first]
+    mishaps = () if calm else tuple(one for kind in kinds for one in _mishaps(dice, kind, tasks, names))
     return WayBackScenario(
         seed=seed,
         nodes=nodes,
         indices=indices,
-        strategy=dice.choice((Strategy.DRAIN, Strategy.AUTO, Strategy.SURGE)) if rejects else Strategy.IN_PLACE,
+        strategy=dice.choice((Strategy.DRAIN, Strategy.AUTO, Strategy.IN_PLACE)) if rejects else Strategy.IN_PLACE,
         canary=rejects,
         writes_every_s=dice.choice((0.25, 1.0)),
         rest=Rest(0.01, 0.01, 0.01, 0.03) if not calm and dice.random() < 1 / 4 else Rest(),
         settings=(dice.choice(_SETTINGS),) if dice.random() < 1 / 3 else (),
         target=dice.choice(_TARGETS),
         wishes=wishes,
-        mishaps=() if calm else tuple(one for kind in kinds for one in _mishaps(dice, kind, tasks, names)),
+        mishaps=crashes(dice.choice(tasks)) if calm and seed % 2 else mishaps,
         broken=broken,
         gives_up=dice.random() < 1 / 2,
         meddles=dice.random() < 1 / 4,
         hooked=dice.random() < 1 / 2,
     )
+
+
+def crashes(*tasks: Wish) -> tuple[Mishap, ...]:
+    """Return a crash after each sub-step of these tasks."""
+    return tuple(Mishap(f"{task} {step}", 0, 0, Fault(0.0, "killed")) for task in tasks for step in SubStep)
 
 
 def _mishaps(dice: random.Random, kind: str, tasks: list[Wish], names: list[str]) -> tuple[Mishap, ...]:

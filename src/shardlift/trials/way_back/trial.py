@@ -24,7 +24,7 @@ from shardlift.trials.scenario import Fault
 from shardlift.trials.way_back.invariants import WayBackInvariants
 from shardlift.trials.way_back.scenario import WayBackScenario, Wish
 
-_LONGEST_S = 2 * 3600.0
+_LONGEST_S = 3600.0
 _LOOK_S = 8.0
 _CALM_S = 15.0
 _TRIES_MAX = 12
@@ -61,6 +61,7 @@ class WayBackTrial(MishapTrial):
         self.world.on_event = self.invariants.after_event
         if scenario.broken:
             self.world.nodes[scenario.broken].fails_with = scenario.target.id
+        self._refusals = 0  # of the rejection
         self._faults = 0  # that are not over yet
 
     def _backend(self, process: Process) -> SimBackend:
@@ -183,7 +184,8 @@ class WayBackTrial(MishapTrial):
             if await self._ask("reject the canary", lambda service: service.reject(task.id)) is not None:
                 return
             await self._repair_hosts(start=True)
-            if self.world.copies_on(task.plan.nodes[0].name):
+            self._refusals += 1
+            if self._refusals >= _TRIES_MAX or self.world.copies_on(task.plan.nodes[0].name):
                 await self._ask("approve the canary", lambda service: service.approve(task.id))
 
     async def _after_failure(self, task: Task, failures: int) -> None:
@@ -236,6 +238,6 @@ class WayBackTrial(MishapTrial):
             if node.pid is None and (failed or node.name in self.invariants.faulted):
                 self.world.start(node)
                 await self._pause(node.boot_s + _LOOK_S)
-        if not self.invariants.violations:
+        if self._goes_on:
             await self._cleaned_up(service)
         self.world.advance()

@@ -6,7 +6,7 @@
 #     release/          the engine and its configuration, with the digest of each file
 #     data/             what each tree has. The trees count only while this folder exists
 #     folders           the data folders that may have a tree
-#     UNIT.returning    a return has begun, and is not complete
+#     UNIT.returning    a return has begun, and is not complete; not empty if the data was untouched then
 #     returned          the last attempt that is complete
 # Each data folder has shardlift-kept-KEY, where only the service user works:
 #     tree/             the kept data, which nothing ever changes
@@ -210,10 +210,15 @@ verify_tree() {
     test -z "$found" || damaged "the kept file $tree/$(echo "$found" | sed 's/	.*//; s/^[0-9a-f]\{64\}  //') has changed, is new, or is gone"
 }
 
-untouched() { # An engine that opens a shard copy writes a new translog there.
-    test -e "$task/digests" && test -s "$keeping/data/folders" && test ! -e "$keeping/$unit.returning" && recall &&
-        each_folder "$keeping/data/folders" has_kept_shards && put untouched yes || put untouched no
+untouched() { # No engine starts in the middle of a return, so what held at its beginning still holds.
+    if test -e "$keeping/$unit.returning"; then
+        test -s "$keeping/$unit.returning"
+    else
+        test -e "$task/digests" && test -s "$keeping/data/folders" && recall && has_kept_data
+    fi && put untouched yes || put untouched no
 }
+
+has_kept_data() { each_folder "$keeping/data/folders" has_kept_shards; } # An engine writes a new translog into each copy.
 
 has_kept_shards() {
     list=$keeping/data/$place.listing
@@ -238,8 +243,11 @@ return_to_kept() { # ATTEMPT
     trap 'each_folder "$keeping/data/folders" remove_next' EXIT
     each_folder "$keeping/data/folders" prepare_tree
     keep_down
-    output=$(durable "$keeping/$unit.returning" </dev/null 2>&1) || cannot "begin the return" "$output" "$KEPT"
+    test -e "$keeping/$unit.returning" || output=$(durable "$keeping/$unit.returning" </dev/null 2>&1) ||
+        cannot "begin the return" "$output" "$KEPT"
     need_stopped # another program may have started it since
+    ! has_kept_data || output=$(echo untouched | durable "$keeping/$unit.returning" 2>&1) ||
+        cannot "begin the return" "$output" "$KEPT"
     return_engine
     each_folder "$keeping/data/folders" place_tree
     output=$({ echo "$1" | durable "$keeping/returned" && rm "$keeping/$unit.returning" && sync "$keeping"; } 2>&1) ||
