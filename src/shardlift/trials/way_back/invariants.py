@@ -218,9 +218,7 @@ class WayBackInvariants(Invariants):
         canary = self._empty_canary
         if canary is None or self.unguarded or canary.image_id == OLD.id:
             return
-        if self.status is not TaskStatus.RUNNING:  # the end of a task ends its exclusion
-            self._empty_canary = None
-        elif self.world.placed_on(canary.name):
+        if self.world.placed_on(canary.name) and not self.stored(_NEWEST.format("aborting"))[0]:
             self.violated(f"the rejected canary {canary.name} takes a shard copy with the new version")
 
     # at the end

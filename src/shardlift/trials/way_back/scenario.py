@@ -140,8 +140,10 @@ def draw_way_back(seed: int) -> WayBackScenario:
     names = [f"node-{at}" for at in range(1, len(nodes) + 1)]
     broken = dice.choice(names) if first is Wish.UPGRADE and dice.random() < 1 / 3 else ""
     most = min(sum("data" in node.roles for node in nodes) - 1, 1)
+    strategy = dice.choice((Strategy.DRAIN, Strategy.AUTO, Strategy.IN_PLACE)) if rejects else Strategy.IN_PLACE
+    fewest = most if rejects and strategy is Strategy.IN_PLACE else 0
     indices = tuple(
-        IndexDraw(f"index-{at}", dice.choice((1, 2)), dice.choice((most, most, 0)), dice.choice((1, 50)) * _MIB)
+        IndexDraw(f"index-{at}", dice.choice((1, 2)), dice.choice((most, most, fewest)), dice.choice((1, 50)) * _MIB)
         for at in range(dice.choice((1, 2)))
     )
     kinds = dice.choices(list(_KINDS), [weight for weight, _, _ in _KINDS.values()], k=dice.randint(1, 5))
@@ -152,7 +154,7 @@ def draw_way_back(seed: int) -> WayBackScenario:
         seed=seed,
         nodes=nodes,
         indices=indices,
-        strategy=dice.choice((Strategy.DRAIN, Strategy.AUTO, Strategy.IN_PLACE)) if rejects else Strategy.IN_PLACE,
+        strategy=strategy,
         canary=rejects,
         writes_every_s=dice.choice((0.25, 1.0)),
         rest=Rest(0.01, 0.01, 0.01, 0.03) if not calm and dice.random() < 1 / 4 else Rest(),
