@@ -2,7 +2,7 @@
 
 The playbook, `rolling_upgrade.yml`, follows the documented rolling procedure. A client writes and searches meanwhile.
 There are two clusters: one with documents of 1 KB, and a small one that also has an index without replicas.
-All ways take turns, and medians count.
+All ways take turns, and medians count. `--rehearse-indices` only times the rehearsal of a single node.
 The hosts are those of `make test-hosts`, and this needs root as well.
 """
 
@@ -20,6 +20,7 @@ import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from datetime import datetime
@@ -31,7 +32,8 @@ from rich.console import Console
 from rich.table import Table
 from tests.engine.secured import ADMIN, LOGIN
 from tests.hosts.books import HOSTS, Books, open_books
-from tests.hosts.rack import address, own_rack, temporary_rack
+from tests.hosts.rack import Rack, address, own_rack, temporary_rack
+from tests.hosts.small import open_small_books
 
 from shardlift.demo.client import ClusterClient
 from shardlift.demo.probe import Probe
@@ -44,7 +46,8 @@ _BIN = Path(sys.executable).parent
 _PROGRAM = os.environ.get("BENCH_PROGRAM", str(_BIN / "shardlift"))
 _LOOK_S = 0.25
 _BATCH = 5000
-_REHEARSED = re.compile(r"rehearses the start with \S+: (?:(\d+) min ?)?(?:([\d.]+) s)?$", re.MULTILINE)
+_RESULT = "/run/shardlift-rehearsed-opensearch.service"
+_REHEARSED = re.compile(r"rehearses the start with \S+(?: \(.*\))?: (?:(\d+) min ?)?(?:([\d.]+) s)?$", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,9 +210,13 @@ def run(books: Books, prepare: Callable[[Books, Path], list[str]], content: Cont
         print(f"{prepare.__name__}: {result.wall_s:.0f} s, {away}", file=sys.stderr)
         if prepare is by_playbook:
             return result
-        took = _REHEARSED.findall((folder / "log").read_text())
-        longest_s = max((60 * float(minutes or 0) + float(seconds or 0) for minutes, seconds in took), default=0.0)
+        longest_s = longest_rehearsal_s((folder / "log").read_text())
         return replace(result, parts_s=profile(result.wall_s), rehearsals_s=longest_s)
+
+
+def longest_rehearsal_s(log: str) -> float:
+    took = _REHEARSED.findall(log)
+    return max((60 * float(minutes or 0) + float(seconds or 0) for minutes, seconds in took), default=0.0)
 
 
 def rehearsals_beside_start(result: Result) -> float:
@@ -241,6 +248,41 @@ def show(title: str, results: Mapping[str, Sequence[Result]]) -> None:
     Console(highlight=False, width=None if sys.stdout.isatty() else 120).print(table)
 
 
+def time_rehearsals(rack: Rack, counts: Sequence[int], rounds: int) -> None:
+    """Print how long one node rehearses with so many indices. Each has 50 fields of its own, and no started shard."""
+    books = open_small_books(rack, "opensearch", 1)
+    limit = {"persistent": {"cluster.max_shards_per_node": 2 * max(counts)}}
+    books.call("PUT", "/_cluster/settings", limit).raise_for_status()
+
+    def create(number: int) -> None:
+        fields = {f"field_{number}_{one}": {"type": "keyword"} for one in range(50)}
+        settings = {"number_of_replicas": 0, "routing.allocation.enable": "none"}
+        body = {"settings": settings, "mappings": {"properties": fields}}
+        client.put(f"/index-{number}?wait_for_active_shards=0&cluster_manager_timeout=5m", json=body).raise_for_status()
+
+    tls, made = ssl.create_default_context(cafile=books.ca), 0
+    with (
+        httpx.Client(base_url=books.url, auth=ADMIN, verify=tls, timeout=300) as client,
+        tempfile.TemporaryDirectory() as folder,
+    ):
+        by_shardlift(books, Path(folder))
+        check = [_PROGRAM, "check", "books", "--to", f"opensearch:{TARGET}", "--rehearse", "--json"]
+        for count in sorted(counts):
+            with ThreadPoolExecutor(8) as threads:
+                list(threads.map(create, range(made, count)))
+            made = count
+            size = rack.run(HOSTS[0], "sudo du -sk /var/lib/opensearch/nodes/0/_state").split()[0]
+            print(f"{count:,} indices, {int(size):,} KiB of metadata")
+            for _ in range(rounds):
+                rack.run(HOSTS[0], f"sudo rm -f {_RESULT}")
+                done = subprocess.run(check, capture_output=True, text=True, check=False)
+                found = [one for one in json.loads(done.stdout)["findings"] if one["rule"] == "target_starts"]
+                if any("will change" not in one["reason"] for one in found):
+                    sys.exit(f"the copy has not started with the metadata: {found}")
+                start_s = rack.run(HOSTS[0], f"sudo sed -n 's/^seconds.//p' {_RESULT}").strip()
+                print(f"  the rehearsal took {longest_rehearsal_s(done.stderr):.0f} s, the start in it {start_s} s")
+
+
 def main() -> None:
     ways = {"playbook": by_playbook, "shardlift": by_shardlift, "no-rehearse": without_rehearsal}
     parser = argparse.ArgumentParser(description=__doc__)
@@ -248,6 +290,7 @@ def main() -> None:
     parser.add_argument("--clusters", nargs="+", choices=("larger", "small"), default=("larger", "small"))
     parser.add_argument("--ways", nargs="+", choices=ways, default=list(ways))
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rehearse-indices", nargs="+", type=int, metavar="COUNT", help="such as: 5 1000")
     given = parser.parse_args()
     contents = {
         "larger": Content(given.documents, 1000, {"books": 1}),
@@ -259,6 +302,9 @@ def main() -> None:
             stack.enter_context(rack.network())
         else:
             rack = stack.enter_context(temporary_rack(len(HOSTS)))
+        if given.rehearse_indices:
+            time_rehearsals(rack, given.rehearse_indices, given.rounds)
+            return
         books = open_books(rack)
         for content in map(contents.__getitem__, given.clusters):
             results: dict[str, list[Result]] = defaultdict(list)

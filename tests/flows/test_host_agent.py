@@ -32,7 +32,7 @@ VERBS = {
     "stage": [PACKAGE, VERSION],
     "staged": [PACKAGE, VERSION],
     "packaged": [UNIT, PACKAGE, VERSION, NAME],
-    "rehearse": [UNIT, PACKAGE, VERSION],
+    "rehearse": [UNIT, PACKAGE, VERSION, "yes"],
     "installing": [KEY],
     "tidy": [KEY],
     "backup": [KEY, UNIT],

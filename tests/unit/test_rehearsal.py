@@ -94,6 +94,43 @@ async def test_after_a_failed_start_the_present_version_is_rehearsed_too(tmp_pat
     assert (found.starts, found.restarts, agent.count("rehearse")) == (False, False, 2)
 
 
+GOOD, EMPTY = Rehearsal(starts=True, metadata=True), Rehearsal(starts=True)
+BAD, BROKEN = Rehearsal(False, "bad mapping", metadata=True), Rehearsal(False, "expired")
+NO_MEMORY = Rehearsal(None, "out of memory", metadata=True)
+BOTH = "bad mapping; 2.19.4 does not start with a copy of the metadata either: bad mapping"
+
+
+@pytest.mark.parametrize(
+    ("starts", "expected"),
+    [
+        ({"new": GOOD}, GOOD),
+        ({"new": BAD, "new, empty": EMPTY, "old": GOOD}, replace(BAD, restarts=True, refuses_metadata=True)),
+        ({"new": BAD, "new, empty": EMPTY, "old": NO_MEMORY}, replace(BAD, refuses_metadata=True)),
+        ({"new": BAD, "new, empty": EMPTY, "old": BAD}, replace(EMPTY, unchecked=BOTH)),
+        ({"new": BAD, "new, empty": BROKEN, "old, empty": BROKEN}, replace(BROKEN, restarts=False)),
+        ({"new": NO_MEMORY, "new, empty": EMPTY}, replace(EMPTY, unchecked="out of memory")),
+        ({"new": NO_MEMORY, "new, empty": BROKEN, "old, empty": EMPTY}, replace(BROKEN, restarts=True)),
+    ],
+)
+async def test_further_starts_show_what_is_to_blame(
+    tmp_path: Path, starts: dict[str, Rehearsal], expected: Rehearsal
+) -> None:
+    """A copy of the metadata that no version reads only warns, and never hides a fault of the host."""
+    agent, nodes = remote(tmp_path, inspect=[HOST], read=[b"node.name: h1\n"], rehearse=list(starts.values()))
+    assert (await nodes.inspect([NODE], NEW))[NODE.name].rehearsal == expected
+    assert list(starts) == [
+        ("new" if str(NEW.version) in words else "old") + ("" if options.get("metadata", True) else ", empty")
+        for words, options in zip(agent.asked, agent.options, strict=True)
+        if words[0] == "rehearse"
+    ]
+
+
+async def test_each_node_rehearses_so_that_those_with_the_metadata_do(tmp_path: Path) -> None:
+    _, nodes = remote(tmp_path, inspect=[HOST], read=[b"node.name: h1\n"], rehearse=[GOOD])
+    reports = await nodes.inspect([replace(node, image_id=NODE.image_id) for node in CLUSTER.nodes], NEW)
+    assert {name: report.rehearsal for name, report in reports.items()} == {node.name: GOOD for node in CLUSTER.nodes}
+
+
 async def test_a_node_on_the_target_needs_no_rehearsal(tmp_path: Path) -> None:
     there = replace(HOST, installed=Installed("deb", "opensearch", str(NEW.version), "installed"))
     agent, nodes = remote(tmp_path, inspect=[there])

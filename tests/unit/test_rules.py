@@ -252,6 +252,28 @@ def test_a_node_that_could_not_even_restart_now_is_named() -> None:
     assert finding.evidence == "certificate expired; a restart with 2.19.4 fails, too"
 
 
+@pytest.mark.parametrize(
+    ("rehearsal", "severity", "reason", "evidence"),
+    [
+        (Rehearsal(False, "bad format", refuses_metadata=True), Severity.BLOCK, "refuses the node's", "bad format"),
+        (Rehearsal(True, unchecked="no room"), Severity.WARN, "accepts the node's metadata", "no room"),
+        (Rehearsal(False, "expired", unchecked="no room"), Severity.BLOCK, "does not start", "expired"),
+        (Rehearsal(True, start_s=80, start_limit_s=75), Severity.WARN, "systemd may end", "needed 80 s"),
+    ],
+)
+def test_a_rehearsal_says_what_the_metadata_has_shown(
+    rehearsal: Rehearsal, severity: Severity, reason: str, evidence: str
+) -> None:
+    (finding,) = check_plan(rule_input(hosts={NAMES[0]: replace(HOST, rehearsal=rehearsal)}))
+    assert (finding.severity, reason in finding.reason, evidence in finding.evidence) == (severity, True, True)
+
+
+@pytest.mark.parametrize("limit_s", [None, 80])
+def test_a_start_within_the_limit_of_the_unit_is_no_finding(limit_s: float | None) -> None:
+    rehearsal = Rehearsal(starts=True, metadata=True, start_s=80, start_limit_s=limit_s)
+    assert check_plan(rule_input(hosts={NAMES[0]: replace(HOST, rehearsal=rehearsal)})) == ()
+
+
 def test_only_hosts_of_nodes_that_wait_for_the_upgrade_matter() -> None:
     asked = rule_input(cluster=LAST_ON_NEW, hosts={NAMES[2]: replace(HOST, source_problem="gone")})
     assert check_plan(asked) == ()

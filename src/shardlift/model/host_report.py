@@ -29,6 +29,10 @@ class Rehearsal:
     Shardlift changes in configuration files for the target. `diffs`: the same as unified diffs, without passwords.
     `earlier`: no copy had to start, because one did within a day, and nothing has changed since. `served`: each
     address at which the copy spoke TLS, with its certificate as base64 of DER.
+
+    `metadata`: the copy had the node's metadata. `unchecked`: why nobody knows whether the target accepts that.
+    `refuses_metadata`: the target starts only without it. `start_s`: how long the copy needed, None if it did not
+    start. `start_limit_s`: how long the target's unit waits for a start, None without a limit.
     """
 
     starts: bool | None
@@ -38,6 +42,11 @@ class Rehearsal:
     diffs: tuple[str, ...] = ()
     earlier: bool = False
     served: tuple[tuple[str, str], ...] = ()
+    metadata: bool = False
+    unchecked: str = ""
+    refuses_metadata: bool = False
+    start_s: float | None = None
+    start_limit_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True)

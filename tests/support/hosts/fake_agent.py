@@ -22,10 +22,12 @@ class FakeAgent:
         self.answers = answers
         self.patient = self
         self.asked: list[tuple[str, ...]] = []
+        self.options: list[dict[str, object]] = []  # of each call in `asked`
 
     def __getattr__(self, verb: str) -> Any:
-        async def call(*words: str, **_options: object) -> object:
+        async def call(*words: str, **options: object) -> object:
             self.asked.append((verb, *words))
+            self.options.append(options)
             left = self.answers.get(verb, [None])
             answer = left.pop(0) if len(left) > 1 else left[0]
             if isinstance(answer, Exception):

@@ -27,7 +27,7 @@ _REHEARSED_S = 660.0  # the agent waits 300 s for another one, unpacks a package
 _UPLOAD = """umask 077 && mkdir -p "${1%/*}" && cat >"$1.new" || exit
 test "$(sha256sum <"$1.new" | cut -c 1-64)" = "$2" && mv "$1.new" "$1" || exit 1"""
 _PARTS = """head files arguments unit next_start packages configuration guard installation moves spare settle
-    kept kept_release rehearsal main"""
+    kept kept_release metadata rehearsal main"""
 _NOTE_LINE_MAX = 2000  # as in shell/guard.sh
 _SECONDS = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
@@ -127,13 +127,25 @@ class HostAgent(MoveAgent):
         """Return a configuration file as a staged or installed release brings it, None if it has no such file."""
         return await self._read("packaged", unit, package, version, name)
 
-    async def rehearse(self, unit: str, package: str, version: str, files: Mapping[str, bytes]) -> Rehearsal:
-        """Start a copy of the node with the staged or the installed version, and end it. `files` replace its own."""
-        words = ("rehearse", unit, package, version)
+    async def rehearse(
+        self, unit: str, package: str, version: str, files: Mapping[str, bytes], *, metadata: bool = True
+    ) -> Rehearsal:
+        """Start a copy of the node with the staged or the installed version, and end it. `files` replace its own.
+
+        `metadata`: it gets a fresh copy of the node's metadata. Otherwise its data folders are empty.
+        """
+        words = ("rehearse", unit, package, version, "yes" if metadata else "no")
         answer = Answer(await self._call(*words, stdin=_archive(files), timeout_s=_REHEARSED_S))
-        starts = {"yes": True, "no": False}.get(answer.text("starts"))
-        served = tuple((address, certificate) for address, certificate in answer.rows("served"))
-        return Rehearsal(starts, answer.text("cause"), earlier=answer.text("earlier") == "yes", served=served)
+        return Rehearsal(
+            starts={"yes": True, "no": False}.get(answer.text("starts")),
+            cause=answer.text("cause"),
+            earlier=answer.text("earlier") == "yes",
+            served=tuple((address, certificate) for address, certificate in answer.rows("served")),
+            metadata=answer.text("metadata") == "copied",
+            unchecked=answer.text("unchecked"),
+            start_s=number(answer.text("seconds")),
+            start_limit_s=_seconds(answer.text("start_limit")),
+        )
 
     async def staged(self, package: str, version: str) -> frozenset[str]:
         """Return which files of this release are staged, as `receive` names them."""

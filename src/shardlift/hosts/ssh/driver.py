@@ -122,7 +122,7 @@ class RemoteHosts(Units, Machines):
             await move.settle(key)
         with doing(node.name, f"starts a copy of {node.name} on {host.name}"):
             rehearsal = await self.agent(at(node, host.address)).rehearse(
-                self.unit(node), str(release.engine), str(release.version), {}
+                self.unit(node), str(release.engine), str(release.version), {}, metadata=False
             )
         served = {int(address.rpartition(":")[2]): certificate for address, certificate in rehearsal.served}
         nodes = _settings(await self._files(self._others(node))) | {node.name: move.settings}

@@ -25,6 +25,7 @@ from shardlift.hosts.configuration.moved_settings import without_bootstrap
 from shardlift.hosts.configuration.translate import Release, translate_settings
 from shardlift.hosts.moving.transport_certificates import transport_certificates
 from shardlift.hosts.protocol import CannotRevertError, HostUnreachableError, ProcessSeen, Restored, Revertible
+from shardlift.hosts.ssh.rehearsal import rehearsed
 from shardlift.images.archive import digest
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
@@ -83,6 +84,8 @@ class Units(AgentKeeper, Revertible):
                     rehearsal = await self._rehearse(node, report, rehearse)
                     if rehearsal.earlier:
                         activity.what = f"has rehearsed {rehearse.reference} before, and nothing has changed"
+                    elif rehearsal.start_s is not None:
+                        activity.what += f" (the copy was up after {rehearsal.start_s:.0f} s)"
             return replace(report, rehearsal=rehearsal)
 
         return {node.name: report for node, report in zip(nodes, await on_each(nodes, on), strict=True)}
@@ -103,7 +106,6 @@ class Units(AgentKeeper, Revertible):
 
     async def _rehearse(self, node: Node, report: HostReport, image: Image) -> Rehearsal:
         """Start a copy of the node with the image and with the files that Shardlift would give it."""
-        unit, package = self.unit(node), str(image.engine)
         edited = (OPTIONS,) if f"{report.config}/{OPTIONS}" in report.edited else ()
         keeps = _DEFAULTS if report.installed.kind == "archive" else edited
         try:
@@ -113,11 +115,7 @@ class Units(AgentKeeper, Revertible):
         except DriverError as error:  # only a person can decide what the file should say
             return Rehearsal(starts=False, cause=f"{error.message}; {error.remedy}")
         files = {name: change.content for name, change in changes.items()}
-        ended = await self.agent(node).rehearse(unit, package, str(image.version), files)
-        if ended.starts is False:
-            present = report.installed.version
-            again = await self.agent(node).rehearse(unit, package, present, {})
-            ended = replace(ended, restarts=again.starts)
+        ended = await rehearsed(self.agent(node), self.unit(node), report.installed.version, image, files)
         return replace(
             ended,
             changes=tuple(note for change in changes.values() for note in change.notes),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
-from shardlift.model import EngineKind, Finding, HostReport, Image, IndexSeen, Version
+from shardlift.model import EngineKind, Finding, HostReport, Image, IndexSeen, Rehearsal, Version
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.changes import delete_index
 from shardlift.planning.advice.system_indices import disposable, is_system, rebuild_by_engine
@@ -21,6 +21,24 @@ _REHEARSED = {  # how to report the answer, the reason, and the remedy
         blocks,
         "a copy of the node does not start with {image}",
         "correct the node's configuration and check again; if you are sure that the node starts, use --no-rehearse",
+    ),
+    "refuses": (
+        blocks,
+        "{image} refuses the node's metadata, so the node would not start",
+        (
+            "correct what the engine names, and check again; for a mapping or an old index, copy the documents into "
+            "a new index that {image} accepts, and then delete the old one"
+        ),
+    ),
+    "unchecked": (
+        warns,
+        "nobody knows whether {image} accepts the node's metadata",
+        "remove this cause and check again, or watch the first start closely",
+    ),
+    "slow": (
+        warns,
+        "systemd may end the start of {image} before the node is up",
+        "raise TimeoutStartSec in a drop-in of the node's unit",
     ),
     "unknown": (
         warns,
@@ -198,29 +216,40 @@ def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def target_starts(rule_input: RuleInput) -> Iterator[Finding]:
-    """Over SSH: a copy of each node has started with the target on its host.
+    """Over SSH: a copy of each node has started with the target on its host, and with the node's metadata.
 
-    It warns if a host cannot rehearse, and about each line of your configuration that Shardlift will change. If the
-    present version fails too, the node would not survive a reboot. See `shardlift docs hosts#the-rehearsal`.
+    So a mapping or an index that the target refuses is found while all nodes run. It warns if a host cannot rehearse,
+    or only without the metadata; if the start takes longer than the unit allows; and about each line of your
+    configuration that Shardlift will change. See `shardlift docs hosts#the-rehearsal`.
     """
     waiting = {node.name for node in rule_input.to_stop}
     nodes: defaultdict[tuple[str, str], list[str]] = defaultdict(list)  # those with the same answer, by the answer
     for name, host in rule_input.hosts.items():
-        rehearsal = host.rehearsal
-        if rehearsal is None or name not in waiting:
-            continue
-        if rehearsal.starts is None:
-            nodes["unknown", rehearsal.cause].append(name)
-        elif not rehearsal.starts:
-            now = "" if rehearsal.restarts is not False else f"; a restart with {host.installed.version} fails, too"
-            nodes["fails", f"{rehearsal.cause}{now}"].append(name)
-        for change in rehearsal.changes:
-            nodes["changes", change].append(name)
-    for (answer, evidence), names in nodes.items():
-        report, reason, remedy = _REHEARSED[answer]
+        if host.rehearsal is not None and name in waiting:
+            for answer in _answers(host.rehearsal, host.installed.version):
+                nodes[answer].append(name)
+    image = rule_input.image.reference
+    for (kind, evidence), names in nodes.items():
+        report, reason, remedy = _REHEARSED[kind]
         yield report(
-            some(names), reason=reason.format(image=rule_input.image.reference), evidence=evidence, remedy=remedy
+            some(names), reason=reason.format(image=image), evidence=evidence, remedy=remedy.format(image=image)
         )
+
+
+def _answers(rehearsal: Rehearsal, present: str) -> Iterator[tuple[str, str]]:
+    """Yield what the rehearsal has found: a key of `_REHEARSED`, and the evidence."""
+    if rehearsal.starts is None:
+        yield "unknown", rehearsal.cause
+    elif not rehearsal.starts:
+        now = "" if rehearsal.restarts is not False else f"; a restart with {present} fails, too"
+        yield "refuses" if rehearsal.refuses_metadata else "fails", f"{rehearsal.cause}{now}"
+    if rehearsal.unchecked and rehearsal.starts is not False:
+        yield "unchecked", rehearsal.unchecked
+    took_s, limit_s = rehearsal.start_s, rehearsal.start_limit_s
+    if took_s and limit_s and took_s > limit_s:
+        yield "slow", f"the copy needed {took_s:.0f} s with idle processor time, and the unit allows {limit_s:.0f} s"
+    for change in rehearsal.changes:
+        yield "changes", change
 
 
 def _engines_apart(rule_input: RuleInput) -> Iterator[Finding]:

@@ -16,7 +16,8 @@
 #     receive PACKAGE VERSION FILE PART     store standard input as this part (16 MiB) of such a file; parts count from 0
 #     received PACKAGE VERSION FILE SHA256  verify the file; from now on it is staged
 #     packaged UNIT PACKAGE VERSION NAME    a configuration file as a staged or installed release brings it
-#     rehearse UNIT PACKAGE VERSION         start a copy of the node, in a sandbox without network, and say whether it starts;
+#     rehearse UNIT PACKAGE VERSION yes|no  start a copy of the node, in a sandbox without network, and say whether it starts;
+#                                           yes: with a copy of its metadata, no: with empty data folders;
 #                                           standard input is a tar archive of configuration files for the copy.
 #                                           A start counts for a day, while nothing changes: /run has a digest for that
 #     stop UNIT, kill UNIT, start UNIT      wait 2 s at most; ask `process`. After a stop, only `start` starts the engine

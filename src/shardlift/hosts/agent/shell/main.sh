@@ -16,7 +16,7 @@ main() {
     receive) count $# 4 && valid_package "$1" "$2" && valid_file "$3" && valid_count PART "$4" ;;
     received) count $# 4 && valid_package "$1" "$2" && valid_file "$3" && valid_digest "$4" ;;
     packaged) count $# 4 && valid_unit "$1" && valid_package "$2" "$3" && valid_name "$4" ;;
-    rehearse) count $# 3 && valid_unit "$1" && valid_package "$2" "$3" ;;
+    rehearse) count $# 4 && valid_unit "$1" && valid_package "$2" "$3" && valid_choice "$4" ;;
     installing | tidy) count $# 1 && valid_key "$1" ;;
     backup | revert | finish | reboot | rebooted | pack | empty | discard) count $# 2 && valid_key "$1" && valid_unit "$2" ;;
     revertible | verify | untouched | free) count $# 2 && valid_key "$1" && valid_unit "$2" ;;
@@ -56,6 +56,7 @@ main() {
     read) read_file ;;
     saved) saved_file ;;
     write) describe_folders && write_file "$4" ;;
+    rehearse) rehearse "$4" ;;
     rehearse-network) rehearse_network ;;
     *) "$verb" ;;
     esac

@@ -1,40 +1,44 @@
 # --- the boot rehearsal
 
 # A copy of the node starts beside the running one, with the staged or the installed version. Its network has the host's
-# addresses and no way out, and its data folder is empty. So it meets the same settings, certificates and limits as the
-# node, and can reach nobody.
+# addresses and no way out, and its data folders have only a copy of the metadata. So it meets the same settings, indices,
+# certificates and limits as the node. It has the cluster's identity too, and a lone master elects itself and runs its
+# policies. So it must reach nobody, and write to nothing of the host.
 # Two systemd units have all of it, and remove it even if this program dies. One runs the copy as the service user. The
 # other makes the network and cleans up, as root. The engine's user can change the environment and the folders of the
 # node, so nothing may run as root with them. Units that share a network also share their private /tmp.
 REHEARSAL=$STATE/rehearsal
-REHEARSAL_SECONDS=240 REHEARSAL_MIB=512 # the heap; the whole copy may use three times as much
-# With the name of a unit: the digest of all that its last good rehearsal depended on, and the certificates that the
-# copy served. It counts for a day.
+REHEARSAL_SECONDS=240 REHEARSAL_MIB=512 # the least heap; the whole copy may use three times as much
+# With the name of a unit: the digest of all that its last good rehearsal depended on, the time of its start, and the
+# certificates that the copy served. It counts for a day.
 REHEARSED=/run/shardlift-rehearsed REHEARSED_MINUTES=1440
 
 rehearsed() { # yes|no|unknown CAUSE: the answer
     put starts "$1"
     put cause "$2"
-    put seconds "${seconds:-0}"
     test "$1" != yes || tail -n +2 "$REHEARSED-$unit"
     test ! -s "$REHEARSAL/errors" || while read -r one; do put output "$one"; done <"$REHEARSAL/errors"
     exit 0
 }
 
+available_kib() { awk '/^MemAvailable/ { print $2 }' /proc/meminfo; }
+
 rehearsal_possible() {
     for tool in flock ip nsenter openssl setpriv ss; do
         command -v $tool >/dev/null || rehearsed unknown "this host lacks the program $tool"
     done
-    case $home$conf$data in *[!A-Za-z0-9/_.@-]*) rehearsed unknown "the paths of $unit contain unusual characters" ;; esac
-    test "$(awk '/^MemAvailable/ { print $2 }' /proc/meminfo)" -gt $((REHEARSAL_MIB * 3072)) ||
+    for folder in "$home" "$conf" $folders; do
+        case $folder in *[!A-Za-z0-9/_.@-]*) rehearsed unknown "the paths of $unit contain unusual characters" ;; esac
+    done
+    test "$(available_kib)" -gt $((REHEARSAL_MIB * 3072)) ||
         rehearsed unknown "a rehearsal needs $((REHEARSAL_MIB * 3)) MiB of free memory"
     ! findmnt -no OPTIONS -T "$STATE" | grep -q noexec || rehearsed unknown "no program may run from the disk at $STATE"
 }
 
-rehearse() {
+rehearse() { # yes|no: whether the copy gets the metadata
     describe
-    data=$(paths data | head -n 1)
-    case $kind in archive*) data=${data:-$(readlink -f -- "$home")/data} ;; *) data=${data:-/var/lib/$product} ;; esac
+    folders=$(data_folders) metadata_bytes=0
+    data=$(printf '%s\n' "$folders" | head -n 1)
     mkdir -p "$STATE"
     rehearsal_possible
     # One whose caller has left goes on. Its end would remove our files, and its success spares us the work.
@@ -42,12 +46,12 @@ rehearse() {
     flock -w $((REHEARSAL_SECONDS + 60)) 7 || fail "another rehearsal does not end on this host" "see which with ps, and end it"
     systemctl stop 'shardlift-rehearsal-*' 2>/dev/null # of an agent that was killed
     rm -rf "$REHEARSAL"
-    mkdir -p "$REHEARSAL/config" "$REHEARSAL/data/logs"
+    mkdir -p "$REHEARSAL/config"
     trap 'systemctl stop "$copy" 2>/dev/null; rm -rf "$REHEARSAL" "/run/systemd/system/${rights-none}"' EXIT
     trap 'exit 1' HUP INT TERM PIPE
     copy=shardlift-rehearsal-$$.service network=shardlift-rehearsal-$$-network.service
     cat >"$REHEARSAL/replacements.tar"
-    binds="$REHEARSAL/config:$conf $REHEARSAL/data:$data"
+    binds="$REHEARSAL/config:$conf"
     format=${kind%% *}
     if test "$(installed_version)" != "$version"; then
         need_staged
@@ -60,7 +64,11 @@ rehearse() {
     service=$(future_service)
     use_future_environment
     check_rights
-    chown "$user:$group" "$REHEARSAL/data" "$REHEARSAL/data/logs"
+    put start_limit "$(start_limit)"
+    make_data_copies || rehearsed unknown "the agent cannot write to $REHEARSAL"
+    test "$1" = no || fill_data_copies
+    heap_mib=$(copied_heap_mib)
+    readlink /proc/self/ns/net >"$REHEARSAL/outside"
     ip -o address show scope global >"$REHEARSAL/addresses"
     inputs=$(rehearsal_inputs 2>&1 | sha256sum)
     ! is_rehearsed || { put earlier yes && rehearsed yes ''; }
@@ -78,7 +86,8 @@ is_rehearsed() {
 }
 
 rehearsal_inputs() { # print what decides whether the copy starts; a file's time of change covers content and rights
-    printf '%s\n' "$package $version $data" "$service"
+    printf '%s\n' "$package $version $folders" "$service"
+    in_data_copies data_copy_content
     sha256sum <"$0" && sha256sum <"$REHEARSAL/replacements.tar"
     find "$PACKAGES" -name "$package-$version.*" -printf '%f %s\n' | sort
     case $kind in rpm*) rpm -qa | sort ;; *) dpkg-query -W || rpm -qa | sort ;; esac
@@ -138,6 +147,12 @@ future_service() { # print the settings of the service, from its unit and all dr
     for file in $(show FragmentPath) $(show DropInPaths); do
         test "$file" = "$(guard)" || { cat "$(future "$file")" && echo; }
     done | awk '/^\[/ { on = /^\[Service\]/; next } on' | sed "s/%[iI]/$instance/g"
+}
+
+start_limit() { # print how long the future unit waits for the engine; nothing if it does not wait
+    case $(printf '%s\n' "$service" | sed -n 's/^Type=//p' | tail -n 1) in notify* | forking) ;; *) return ;; esac
+    limit=$(printf '%s\n' "$service" | sed -n 's/^Timeout\(Start\)\{0,1\}Sec=//p' | tail -n 1)
+    systemd-analyze timespan "${limit:-$(show TimeoutStartUSec)}" 2>/dev/null | sed -n 's/^ *Human: //p'
 }
 
 use_future_environment() { # also for the engine's programs, which read these files again
@@ -202,15 +217,37 @@ small_cache() { # print the settings that fit a cache of snapshots to the disk o
     esac
 }
 
+repositories() { # print those that the copy would see: its own folders hide the others
+    for repository in $(paths repo); do
+        case $repository in *[!A-Za-z0-9/_.@-]*) continue ;; esac
+        real=$(as_engine readlink -m -- "$repository")
+        for folder in $folders /tmp /var/tmp /dev/shm; do
+            case $real/ in "$(as_engine readlink -m -- "$folder")"/*) continue 2 ;; esac
+        done
+        echo "$repository"
+    done
+}
+
+# Where systemd cannot give a unit a part of its sandbox, it starts the unit without. So the copy looks for itself.
+check_sandbox() { # print the commands for that
+    cat <<END
+    refuse() { echo "no sandbox: \$1" && echo "node ended with 1" && sleep 60; exit 1; }
+    case \$(readlink /proc/self/ns/net) in '' | '$(cat "$REHEARSAL/outside")') refuse "a network of its own" ;; esac
+END
+    for folder in $folders; do echo "    test -e $folder/$COPY_MARK || refuse 'a folder in the place of $folder'"; done
+    for folder in $(repositories); do echo "    test ! -w $folder || refuse 'a read-only view of $folder'"; done
+}
+
 copied_node() { # print the script that the service user runs in the sandbox
     cat <<END
 {
+$(check_sandbox)
     secret=\${${prefix}_KEYSTORE_PASSPHRASE_FILE:-/dev/null}
     # The copy needs less time if it neither touches its whole heap nor optimizes its code.
-    export ${prefix}_JAVA_OPTS="\${${prefix}_JAVA_OPTS-} -Xms${REHEARSAL_MIB}m -Xmx${REHEARSAL_MIB}m -XX:-AlwaysPreTouch \\
-        -XX:TieredStopAtLevel=1"
-    set -- -Epath.data=$data -Epath.logs=$data/logs -Ecluster.name=rehearsal -Enode.name=rehearsal \\
-        -Ediscovery.initial_state_timeout=3s
+    export ${prefix}_JAVA_OPTS="\${${prefix}_JAVA_OPTS-} -Xms${heap_mib}m -Xmx${heap_mib}m -XX:-AlwaysPreTouch \\
+        -XX:TieredStopAtLevel=1 -XX:-HeapDumpOnOutOfMemoryError"
+    set -- -Epath.data=$(printf %s "$folders" | tr '\n' ,) -Epath.logs=$data/logs -Ecluster.name=rehearsal \\
+        -Enode.name=rehearsal -Ediscovery.initial_state_timeout=3s
     first=cluster.initial_master_nodes
     ! grep -q '^[^#]*initial_cluster_manager_nodes' $conf/$product.yml || first=cluster.initial_cluster_manager_nodes
     grep -q '^[^#]*single-node' $conf/$product.yml || set -- "\$@" "-E\$first=rehearsal"
@@ -228,14 +265,17 @@ END
 
 copied_unit() { # print the node's unit, without what it does to others
     # shellcheck disable=SC2086 # several names
-    printf '%s\n' '[Service]' "$service" && printf '%s=\n' $LEFT_OUT ReadWritePaths
+    printf '%s\n' '[Service]' "$service" && printf '%s=\n' $LEFT_OUT ReadWritePaths NetworkNamespacePath
+    # ProtectSystem= leaves out the homes, and what a drop-in binds.
+    # shellcheck disable=SC2046 # several names
+    printf 'ReadOnlyPaths=-%s\n' /home /root /run/user $(repositories)
     printf '%s\n' "StandardInput=file:$REHEARSAL/node" "ExecStart=/bin/sh" "StandardOutput=append:$REHEARSAL/out" \
         StandardError=inherit NoNewPrivileges=yes Type=exec Restart=no WatchdogSec=0 \
         KillMode=control-group KillSignal=SIGKILL SuccessExitStatus=SIGKILL \
         TimeoutStopSec=10 "TimeoutStartSec=$REHEARSAL_SECONDS" "RuntimeMaxSec=$((REHEARSAL_SECONDS + 30))" \
         PrivateNetwork=yes PrivateTmp=yes ProtectSystem=strict "BindPaths=$binds" \
         TemporaryFileSystem=/dev/shm:mode=1777 OOMPolicy=continue OOMScoreAdjust=1000 \
-        "MemoryMax=$((REHEARSAL_MIB * 3))M" MemorySwapMax=0 Nice=19 CPUWeight=1 IOSchedulingClass=idle \
+        "MemoryMax=$((heap_mib * 3))M" MemorySwapMax=0 Nice=19 CPUWeight=1 IOSchedulingClass=idle \
         '[Unit]' CollectMode=inactive-or-failed "BindsTo=$network" "After=$network" "JoinsNamespaceOf=$network"
 }
 
@@ -246,7 +286,10 @@ network_unit() { # print the unit that lives as long as the copy
         "ExecStopPost=/bin/rm -rf $REHEARSAL /run/systemd/system/$copy /run/systemd/system/$network"
 }
 
+is_outside() { test "$(readlink "/proc/$1/ns/net")" = "$(cat "$REHEARSAL/outside")"; } # PID: on the host's network
+
 rehearse_network() { # runs in its unit: give the private network the host's interfaces and addresses, without a link
+    ! is_outside self || return 0 # the copy will refuse to start
     while read -r _ card _ address _; do
         card=${card%%@*}
         ip link show "$card" || ip link add "$card" type dummy || {
@@ -264,35 +307,55 @@ http_answer() { # ADDRESS: print the first line of the answer, with TLS or witho
             bash "$1" | grep -a ^HTTP
 }
 
-watch_rehearsal() { # until two ports listen and one answers; the transport port opens first
+has_ended() { grep -aq '^node ended with' "$REHEARSAL/out" 2>/dev/null; }
+
+is_starting() { grep -aq '\] starting \.\.\.' "$REHEARSAL/out" && ! grep -aq '\] started' "$REHEARSAL/out"; }
+
+watch_rehearsal() { # until two ports listen and one answers; the transport port opens before the engine reads metadata
     begun=$(date +%s) up='' answer='' seconds=0
-    while test "$seconds" -lt $REHEARSAL_SECONDS && test -z "$answer" &&
-        ! grep -q '^node ended with' "$REHEARSAL/out" 2>/dev/null; do
+    while test "$seconds" -lt $REHEARSAL_SECONDS && test -z "$answer" && ! has_ended; do
         sleep 1
         seconds=$(($(date +%s) - begun))
         case $(systemctl show -p ActiveState --value "$copy") in activating) continue ;; active) ;; *) break ;; esac
         pid=$(systemctl show -p MainPID --value "$copy")
+        ! is_outside "$pid" || continue # it is about to refuse, and the ports are those of the node itself
         ports=$(in_copy ss -Hltn | awk '{ print $4 }' |
             sed 's/\[::ffff:\(.*\)\]/\1/; s/^\(\*\|0.0.0.0\|\[::\]\):/127.0.0.1:/' | sort -u)
-        test "$(printf '%s\n' "$ports" | wc -l)" -gt 1 || continue
-        up=${up:-$seconds}
+        test "$(printf '%s\n' "$ports" | sed 's/.*://' | sort -u | wc -l)" -gt 1 || continue
         for port in $ports; do answer=${answer:-$(http_answer "$port")}; done
+        test -n "$answer" || ! is_starting || continue # a node can have several transport ports
+        up=${up:-$seconds}
         test $((seconds - up)) -lt 15 || break # perhaps it requires a client's certificate
     done
     grep -avE '^[[:space:]]+(at |\.\.\. |<<<)|\]\[(INFO|WARN|DEBUG) *\]|^For complete|^ERROR: .*(did not exit|died while)|^warning:|^WARNING:|^node ended|^ *$|<clinit>' \
         "$REHEARSAL/out" 2>/dev/null | cut -c 1-400 | tail -n 15 >"$REHEARSAL/errors"
-    test -n "$up" || explain_rehearsal
+    test -n "$answer" || { test -n "$up" && ! has_ended; } || explain_rehearsal
     case $answer in *' 500 '*) rehearsed no "the node answers every request with $answer" ;; esac
     check_copied_heap
-    printf '%s\n' "$inputs" >"$REHEARSAL/result"
+    { printf '%s\n' "$inputs" && put seconds "$up"; } >"$REHEARSAL/result"
     check_copied_certificates
     cat "$REHEARSAL/result" >"$REHEARSED-$unit"
     rehearsed yes ''
 }
 
+refused_index() { # print the exception that names an index, with its causes: the last one alone would name none
+    awk '/fatal exception while|uncaught exception/ { fatal = 1 }
+        (fatal && !said && /Exception: .*[Ii]ndex \[/) || (said && /^Caused by/) {
+            sub(/^.*Exception: /, "")
+            if (!index(said, $0)) said = said (said ? ": " : "") $0
+        }
+        END { print said }' "$REHEARSAL/errors"
+}
+
 explain_rehearsal() { # the copy did not open its ports: find the cause in what it printed
     ! grep -aqE 'ended with 137$' "$REHEARSAL/out" || rehearsed unknown "the kernel killed the rehearsal for its memory"
+    ! grep -aqE 'java\.lang\.OutOfMemoryError' "$REHEARSAL/out" ||
+        rehearsed unknown "the copy of the node ran out of memory, with a heap of $heap_mib MiB"
+    lacks=$(sed -n 's/^no sandbox: //p' "$REHEARSAL/out")
+    test -z "$lacks" || rehearsed unknown "systemd does not give the copy of the node $lacks, so it must not start"
     test "$seconds" -lt $REHEARSAL_SECONDS || rehearsed unknown "the copy of the node did not start within $seconds s"
+    cause=$(refused_index)
+    test -z "$cause" || rehearsed no "$cause"
     for words in 'Likely root cause' '^\[1\]: |^bootstrap check failure' '^Caused by' 'fatal exception while' \
         'unrecognized|unsupported|invalid|conflicting|failed:' 'exception|error' .; do
         cause=$(grep -aiE "$words" "$REHEARSAL/errors" | tail -n 1)

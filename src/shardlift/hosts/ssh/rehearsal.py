@@ -1,0 +1,34 @@
+"""The starts of one rehearsal. If the first one fails, two more show whether target, metadata or host are to blame."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+from shardlift.hosts.agent.systemd import HostAgent
+from shardlift.model import Image, Rehearsal
+
+
+async def rehearsed(agent: HostAgent, unit: str, present: str, image: Image, files: Mapping[str, bytes]) -> Rehearsal:
+    """Start a copy of the node with the image, these files and the node's metadata. `present`: its version now.
+
+    Each start has a fresh copy of the metadata. What fails without it blocks, whatever happens with it.
+    """
+    package, target = str(image.engine), str(image.version)
+    ended = await agent.rehearse(unit, package, target, files)
+    if ended.metadata and not ended.starts:
+        empty = await agent.rehearse(unit, package, target, files, metadata=False)
+        if empty.starts is False:
+            ended = empty
+        elif ended.starts is None:
+            return replace(empty, unchecked=ended.cause) if empty.starts else ended
+        else:
+            again = await agent.rehearse(unit, package, present, {})
+            if again.starts is False:
+                both = f"{ended.cause}; {present} does not start with a copy of the metadata either: {again.cause}"
+                return replace(empty, unchecked=both)
+            return replace(ended, restarts=again.starts, refuses_metadata=bool(empty.starts))
+    if ended.starts is False:
+        again = await agent.rehearse(unit, package, present, {}, metadata=False)
+        return replace(ended, restarts=again.starts)
+    return ended

@@ -1,0 +1,133 @@
+"""The copy of a node gets its metadata whole or not at all, and starts only in its sandbox."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.support.hosts.agent_shell import AgentShell, agent_shell
+
+HERE = """
+REHEARSAL=$HOST/rehearsal folders="$HOST/a
+$HOST/b" binds= product=elasticsearch conf=$HOST/config
+"""
+FILL = f"{HERE} make_data_copies; fill_data_copies"
+STATE = "a/nodes/0/_state"
+
+
+@pytest.fixture
+def host() -> Iterator[AgentShell]:
+    with agent_shell() as made:
+        for name in ("chown", "sleep"):
+            made.program(name, "true")
+        made.write("b/lost+found/x", "")
+        made.write("rehearsal/out", "")
+        yield made
+
+
+def copied(host: AgentShell, number: int = 1) -> dict[str, str | None]:
+    """Return the files of a data folder of the copy with their text, and its empty folders."""
+    top = host.folder / f"rehearsal/data{number}"
+    return {
+        str(path.relative_to(top)): path.read_text() if path.is_file() else None
+        for path in top.rglob("*")
+        if path.name not in {"logs", ".shardlift-rehearsal"} and (path.is_file() or not any(path.iterdir()))
+    }
+
+
+def write(host: AgentShell, *names: str) -> None:
+    for name in names:
+        host.write(name, "real")
+
+
+def test_each_data_folder_gives_its_metadata_and_the_other_names_but_no_shard(host: AgentShell) -> None:
+    write(host, f"{STATE}/segments_2", "a/nodes/0/indices/u/0/index/_0.cfs", "a/nodes/0/indices/u/_state/state-1.st")
+    write(host, "a/nodes/0/.notes", "a/nodes/1/node.lock", "a/.old-task/x")
+    write(host, "b/_state/segments_3", "b/nodes", "b/indices/u/0/index/_0.cfs")
+    assert host.run(FILL) == "metadata\tcopied\n"
+    assert copied(host) == {
+        "nodes/0/_state/segments_2": "real",
+        "nodes/0/indices": None,
+        "nodes/0/.notes": "",
+        "nodes/1": None,
+    }
+    assert copied(host, 2) == {"_state/segments_3": "real", "nodes": "", "indices": None}
+
+
+def test_an_old_engine_has_the_metadata_of_each_index_in_its_folder(host: AgentShell) -> None:
+    index = "a/nodes/0/indices/u"
+    write(host, f"{STATE}/global-1.st", f"{index}/_state/state-4.st", f"{index}/0/_state/state-0.st")
+    host.run(FILL)
+    assert copied(host) == {"nodes/0/_state/global-1.st": "real", "nodes/0/indices/u/_state/state-4.st": "real"}
+
+
+def test_the_copy_has_no_link_to_the_real_folder(host: AgentShell) -> None:
+    write(host, "elsewhere/segments_2", "a/node.lock")
+    (host.folder / "a/_state").symlink_to(host.folder / "elsewhere")
+    host.run(FILL)
+    assert copied(host) == {"_state/segments_2": "real"}
+    assert not any(path.is_symlink() for path in (host.folder / "rehearsal").rglob("*"))
+
+
+@pytest.mark.parametrize(("commits", "expected"), [(2, {"nodes/0/_state/segments_2": "real"}), (99, {})])
+def test_a_copy_during_which_the_node_has_written_does_not_count(
+    host: AgentShell, commits: int, expected: dict[str, str]
+) -> None:
+    write(host, f"{STATE}/segments_0")
+    commit = f"cd $HOST/{STATE}; n=$(ls | cut -d _ -f 2); test $n = {commits} || mv segments_$n segments_$((n + 1))"
+    host.program("tar", f'/bin/tar "$@" || exit; test "$1" = -xf || exit 0; {commit}')
+    said = host.run(f"COPY_TRIES=4; {FILL}")
+    assert copied(host) == expected
+    assert said.startswith("metadata\tcopied" if expected else "unchecked\tthe metadata changed during each of 4")
+
+
+def test_metadata_that_cannot_be_copied_leaves_all_folders_empty_and_says_why(host: AgentShell) -> None:
+    assert host.run(FILL).startswith("unchecked\tthe user root finds no metadata in ")
+    write(host, f"{STATE}/segments_2")
+    host.write("b/_state/segments_2", "real", 0)
+    assert "cannot read all of it" in host.run(f"COPY_TRIES=1; {FILL}")
+    assert (copied(host), copied(host, 2)) == ({}, {})
+    host.program("df", "echo; echo disk 9 9 0 100% /")
+    assert host.run(FILL).startswith("unchecked\ta copy of the metadata needs 1 MiB of free disk")
+
+
+def test_the_digest_of_a_rehearsal_follows_the_metadata(host: AgentShell) -> None:
+    def content(text: str) -> str:
+        host.write(f"{STATE}/segments_2", text)
+        return host.run(f"{FILL}; in_data_copies data_copy_content")
+
+    assert content("one") == content("one") != content("two")
+
+
+@pytest.mark.parametrize(("size_mib", "free_mib", "heap_mib"), [(0, 9000, 512), (50, 9000, 2112), (50, 3000, 1000)])
+def test_the_heap_grows_with_the_metadata_as_far_as_the_host_has_memory(
+    host: AgentShell, size_mib: int, free_mib: int, heap_mib: int
+) -> None:
+    known = f"metadata_bytes={size_mib * 2**20}; available_kib() {{ echo {free_mib * 1024}; }}"
+    assert host.run(f"{known}; copied_heap_mib") == f"{heap_mib}\n"
+
+
+@pytest.mark.parametrize(
+    ("lack", "words"),
+    [
+        ("readlink /proc/self/ns/net >$REHEARSAL/outside", "a network of its own"),
+        ("rm $HOST/b/$COPY_MARK", "a folder in the place of {}/b"),
+        ("echo 'path.repo: [/dev/null]' >>$conf/elasticsearch.yml", "a read-only view of /dev/null"),
+        ("echo 'path.repo: ['$HOST/a']' >>$conf/elasticsearch.yml", ""),
+    ],
+)
+def test_the_copy_starts_only_in_its_whole_sandbox(host: AgentShell, lack: str, words: str) -> None:
+    write(host, "a/.shardlift-rehearsal", "b/.shardlift-rehearsal", "rehearsal/outside")
+    host.write("config/elasticsearch.yml", "")
+    start = "{ check_sandbox; echo 'echo engine starts'; } | sh >$REHEARSAL/out"
+    said = host.run(f"{HERE} {lack}; {start}; grep engine $REHEARSAL/out || {{ seconds=1; explain_rehearsal; }}")
+    cause = f"systemd does not give the copy of the node {words.format(host.folder)}, so it must not start"
+    assert said == (f"starts\tunknown\ncause\t{cause}\n" if words else "engine starts\n")
+
+
+def test_a_copy_without_enough_heap_proves_nothing(host: AgentShell) -> None:
+    for name in ("out", "errors"):
+        host.write(f"rehearsal/{name}", "Terminating due to java.lang.OutOfMemoryError: Java heap space\n")
+    said = host.run(f"{HERE} seconds=9 heap_mib=640; explain_rehearsal")
+    assert said.startswith("starts\tunknown\ncause\tthe copy of the node ran out of memory, with a heap of 640 MiB\n")

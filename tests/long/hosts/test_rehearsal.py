@@ -1,0 +1,139 @@
+"""The rehearsal with the metadata of real nodes: OpenSearch 2.19.4 to 3.4.0, and Elasticsearch 7.17 to 8.19.0."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator, Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from shardlift.hosts.agent.systemd import HostAgent
+from shardlift.hosts.ssh.commands import SshHosts
+from shardlift.model import Rehearsal, SshLogin
+from tests.hosts.books import Books
+from tests.hosts.rack import BACKUPS, Rack, address
+from tests.hosts.small import TARGETS, open_small_books
+from tests.hosts.upgrades import UPGRADE_S
+from tests.support.quick_start import Shardlift
+
+SmallBooks = Callable[[str, int], Books]
+# Fields that the old version accepts, and what the new one says about them.
+REFUSED = {
+    "opensearch": ({"x" * 50_001: {"type": "keyword"}}, ["Name length (50001) exceeds the maximum allowed"]),
+    "elasticsearch": ({"sent": {"type": "date", "format": "week_year"}}, ["[inbox/", "week_year"]),
+}
+_FILES = "sudo find /var/lib/{0}/nodes/0/_state {1} -type f -exec sha256sum {{}} + | sort; sudo ls -A /var/lib/{0}"
+# What the engine's user can do in the namespaces of the node, and in those of its copy. h2 is a host of the rack.
+_ABILITIES = f"""
+until copy=$(pgrep -o -u ENGINE -f '[E]node.name=rehearsal'); do sleep 0.1; done
+for pid in $(systemctl show -p MainPID --value ENGINE) $copy; do
+    sudo nsenter -t $pid -n -m setpriv --reuid ENGINE --regid ENGINE --init-groups bash -c '
+        timeout 2 bash -c ": </dev/tcp/{address("h2")}/22" 2>/dev/null && echo -n "network "
+        test -w {BACKUPS}/shelf && echo -n "repository "
+        find /var/lib/ENGINE -name translog.ckp 2>/dev/null | grep -q . && echo -n "shards "
+        echo looked'
+done
+"""
+_SECOND_PATH = """
+set -e
+sudo install -d -o elasticsearch /var/lib/second
+sudo sed -i '/^path.data/c path.data: [/var/lib/elasticsearch, /var/lib/second]' /etc/elasticsearch/elasticsearch.yml
+sudo systemctl restart elasticsearch
+sudo -u elasticsearch touch /var/lib/second/nodes/0/notes.txt
+"""
+
+
+def rehearse(books: Books, home: Path) -> list[dict[str, str]]:
+    """Check with a rehearsal, and return its findings besides changes of files."""
+    output, errors = home / "output", home / "errors"
+    for file in (output, errors):
+        file.unlink(missing_ok=True)
+    words = ("check", "books", "--to", TARGETS[books.engine], "--rehearse", "--json")
+    assert Shardlift(home, *words, output=output, errors=errors).wait(UPGRADE_S) in {0, 3}, errors.read_text()
+    found = [one for one in json.loads(output.read_text())["findings"] if one["rule"] == "target_starts"]
+    print(*found, sep="\n")
+    return [one for one in found if "will change" not in one["reason"]]
+
+
+def add_refused_index(books: Books) -> None:
+    body = {"settings": {"auto_expand_replicas": "0-1"}, "mappings": {"properties": REFUSED[books.engine][0]}}
+    books.call("PUT", "/inbox", body).raise_for_status()
+    books.call("GET", "/_cluster/health?wait_for_status=green&wait_for_events=languid").raise_for_status()
+
+
+def good_start(books: Books) -> str:
+    """Return when the last copy that counts has started."""
+    return books.rack.run("h1", f"stat -c %y /run/shardlift-rehearsed-{books.engine}.service")
+
+
+def processes(books: Books) -> list[str]:
+    return [books.rack.run(name, f"systemctl show -p MainPID {books.engine}") for name in books.hosts]
+
+
+@pytest.mark.parametrize("engine", REFUSED)
+def test_a_lone_master_finds_refused_metadata_and_its_copy_touches_nothing(
+    small_books: SmallBooks, fast_home: Path, engine: str
+) -> None:
+    books = small_books(engine, 1)
+    books.call("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()
+    books.call("PUT", "/_snapshot/shelf", {"type": "fs", "settings": {"location": "shelf"}}).raise_for_status()
+    books.call("PUT", "/_snapshot/shelf/good?wait_for_completion=true").raise_for_status()
+    add_refused_index(books)
+    files, running = _FILES.format(engine, BACKUPS), processes(books)
+    before = books.rack.run("h1", files)
+    (finding,) = rehearse(books, fast_home)
+    assert (finding["severity"], "refuses the node's metadata" in finding["reason"]) == ("block", True), finding
+    assert all(words in finding["evidence"] for words in REFUSED[engine][1]), finding
+    assert books.rack.run("h1", files) == before
+
+    books.call("DELETE", "/inbox").raise_for_status()
+    before = books.rack.run("h1", files)
+    with ThreadPoolExecutor() as threads:
+        abilities = threads.submit(
+            books.rack.run, "h1", "timeout 500 sh", _ABILITIES.replace("ENGINE", engine).encode()
+        )
+        assert rehearse(books, fast_home) == []
+    assert abilities.result().splitlines() == ["network repository shards looked", "looked"]
+    assert books.rack.run("h1", files) == before
+    assert processes(books) == running
+
+    first = good_start(books)
+    assert (rehearse(books, fast_home), good_start(books)) == ([], first), "nothing has changed, so no copy starts"
+
+
+@asynccontextmanager
+async def one_start(books: Books) -> AsyncIterator[Callable[[], Awaitable[Rehearsal]]]:
+    """Yield a function that starts one copy of the first node with the target."""
+    hosts = SshHosts(SshLogin(), config=str(books.rack.home / "ssh_config"))
+    agent, release = HostAgent(hosts.host("h1")), TARGETS[books.engine].split(":")
+    try:
+        await agent.stage(*release)
+        yield lambda: agent.rehearse(f"{books.engine}.service", *release, {})
+    finally:
+        await hosts.close()
+
+
+async def test_a_stray_file_in_a_second_data_folder_is_found(rack: Rack) -> None:
+    """Elasticsearch 8 moves what is in nodes/0, and refuses what it does not know."""
+    books = open_small_books(rack, "elasticsearch", 1)
+    rack.run("h1", _SECOND_PATH)
+    async with one_start(books) as start:
+        ended = await start()
+    assert (ended.starts, "/var/lib/second/nodes/0/notes.txt" in ended.cause) == (False, True), ended
+    assert rack.run("h1", "sudo ls -A /var/lib/second").split() == ["nodes"]
+
+
+async def test_the_copy_of_one_of_three_masters_needs_no_master(rack: Rack) -> None:
+    """Its good start no longer counts once the cluster has another index."""
+    books = open_small_books(rack, "elasticsearch", 3)
+    running = processes(books)
+    async with one_start(books) as start:
+        good = await start()
+        assert (good.starts, good.metadata, good.start_limit_s, bool(good.start_s)) == (True, True, 900, True), good
+        add_refused_index(books)
+        bad = await start()
+    assert (bad.starts, [word in bad.cause for word in REFUSED[books.engine][1]]) == (False, [True, True]), bad
+    assert processes(books) == running
