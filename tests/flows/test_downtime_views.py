@@ -13,16 +13,19 @@ import pytest
 from fastapi import FastAPI
 
 from shardlift.background.notices import events_of
+from shardlift.execution.executor import Event
 from shardlift.model import SubStep, TaskStatus
+from shardlift.model.downtime import downtime_s
 from shardlift.server.app import create_app
 from shardlift.server.metrics import metrics_text
 from shardlift.summary.summaries import of_task_alone
 from tests.flows.test_downtime import DATA, MASTER, submit
 from tests.support.api.api_client import ApiClient
 from tests.support.api.page_client import Browser, with_token
-from tests.support.clusters.worlds import NEW, Lab, open_lab
+from tests.support.clusters.worlds import NEW, Lab, once, open_lab
 
 VIRTUAL_TIME = True
+HOUR_S = 3600
 
 
 @dataclass
@@ -135,6 +138,19 @@ async def test_an_upgrade_that_returns_by_itself_still_reads_as_a_failure(views:
     assert b'kind="rolling_back",project="lab",state="returned"' in await metrics_text(lab.service, None)
     assert [kind for kind, _ in events_of(failed, now, returned=True)] == ["failed"]
     assert (await of_task_alone(lab.service, lab.cluster, failed)).sentence == told["summary"]["sentence"]
+
+
+async def test_the_time_before_a_retry_is_no_downtime_if_the_nodes_have_run(views: Views) -> None:
+    lab = views.lab
+    task = await submit(lab)
+    failed = await lab.drive(once(Event("begun", MASTER, SubStep.NODE_SHUTDOWN), lambda: lab.world.fill_disk(MASTER)))
+    assert "downtime" not in (await of_task_alone(lab.service, lab.cluster, failed)).detail
+    lab.world.repair()
+    await lab.clock.sleep(HOUR_S)
+    await lab.service.retry(task.id)
+    retried = lab.clock.now()
+    assert 0 < downtime_s(await lab.drive()) < HOUR_S
+    assert (await lab.service.cluster(lab.cluster.id)).kept.since >= retried, "a rollback keeps that hour's writes"
 
 
 async def test_a_late_failure_offers_the_rollback_which_needs_no_answer_of_the_cluster(views: Views) -> None:

@@ -11,7 +11,7 @@ from shardlift.model.task import StepRow, StepStatus, Task, TaskStatus
 def down_since(task: Task) -> datetime | None:
     """Return when a task with a downtime began to stop its nodes. None before that, and for all other tasks."""
     rows = task.steps if task.plan.downtime else ()
-    return min((row.begin for row in rows if row.begin is not None and _stops(task, row)), default=None)
+    return min((_began(task, row, row.begin) for row in rows if row.begin and _stops(task, row)), default=None)
 
 
 def back_at(task: Task) -> datetime | None:
@@ -37,8 +37,15 @@ def in_downtime(task: Task | None) -> bool:
 
 
 def left_down(task: Task) -> bool:
-    """Return whether the task has ended in the middle of its downtime."""
-    return task.status is not TaskStatus.RUNNING and down_since(task) is not None and back_at(task) is None
+    """Return whether the task has ended in the middle of its downtime, and has not started its nodes again."""
+    rows = task.steps if task.plan.downtime and task.status is not TaskStatus.RUNNING else ()
+    stopped = any(row.order == SubStep.NODE_SHUTDOWN and row.status is StepStatus.SUCCESS for row in rows)
+    return stopped and back_at(task) is None
+
+
+def _began(task: Task, stop: StepRow, begin: datetime) -> datetime:
+    """A sub-step keeps the begin of its first attempt. A retry has also repeated the one before it."""
+    return max(begin, task.steps_of(stop.node)[SubStep.CONFIGURATION_BACKUP].end or begin)
 
 
 def _stops(task: Task, row: StepRow) -> bool:

@@ -320,13 +320,10 @@ class _Teller:
         assert self.task.between_nodes is not None, "that is this phase"
         reason = message(f"It waits for {self.task.between_nodes.reason}.")
         said = text("{} waits, because Shardlift cannot reach it or one of its hosts", self._name)
-        return self._summary(
-            said,
-            reason,
-            Fact("Nodes left", str(self._left)),
-            act="If that lasts",
-            why="Shardlift tries again by itself",
-        )
+        act, why = "If that lasts", "Shardlift tries again by itself"
+        if self.standing.in_downtime:
+            act, why = "Yes", "The cluster stays down until then"
+        return self._summary(said, reason, Fact("Nodes left", str(self._left)), act=act, why=why)
 
     # it waits for a person
 
@@ -417,10 +414,8 @@ class _Teller:
         state = (
             text("{} is down.", one) if row.node in standing.down else text("{} runs {}.", one, runs) if runs else ""
         )
-        if left_down(self.task) and standing.seen.since is not None:
-            state = text(
-                "{} has been down since {}.", self._name, when(down_since(self.task) or standing.now, standing.now)
-            )
+        if standing.seen.health is None and left_down(self.task) and (since := down_since(self.task)):
+            state = text("Its downtime began {}, and has not ended.", at_time(since, standing.now))
         detail = text("The {} has stopped. {}", self._noun, state)
         summary = self._summary(said, detail, third, act="Yes", why="It does not go on by itself")
         todo = (*self._remedies(row), Step("Then let Shardlift try again", actions=(retry,)))

@@ -124,7 +124,7 @@ def _is_past(seen: Reading, task: Task) -> bool:
     """Return whether a downtime has made the reading worthless: it is from before its end."""
     if in_downtime(task):
         return True
-    ended = task.ended_at if task.plan.downtime and task.status is TaskStatus.SUCCESS else None  # also without rows
+    ended = task.ended_at if task.plan.downtime else None  # it has failed, or has come without its rows
     return (back := back_at(task) or ended) is not None and seen.at < back
 
 

@@ -149,12 +149,13 @@ class _Watcher:
                 say(self._view.question)
 
 
-def _print_end(followed: Followed, hop: str = "") -> None:
+def _print_end(followed: Followed, hop: str = "", *, path_goes_on: bool = False) -> None:
     sheet, (state, sentence), name = Sheet(stderr()), verdict(followed), followed.task["task_id"]
     _headline(sheet, state, f"{hop}: {sentence}" if hop else sentence)
     retry, abort = command("shardlift task retry {} --watch", name), command("shardlift task abort {}", name)
     after_verdict(sheet, followed, _named(retry, followed), _named(abort, followed))
-    add_way_back(sheet, followed.summary, followed.told if stderr().is_terminal else {})
+    if not (path_goes_on and followed.task["status"] == TaskStatus.SUCCESS):  # the wait of the path has it then
+        add_way_back(sheet, followed.summary, followed.told if stderr().is_terminal else {})
     sheet.print()
 
 
@@ -207,7 +208,8 @@ def _follow_hops(session: Session, path: Document, *, may_ask: bool, is_new: boo
         shown += 1
         followed = Followed(client.get("tasks", path["hops"][shown - 1]["task_id"], summary=True))
         hop = f"step {shown} of {path['hops_total']}" if path["hops_total"] > 1 else ""
-        _print_end(_follow(session, followed, 0 if shown > known else None, may_ask=may_ask, hop=hop), hop)
+        last = _follow(session, followed, 0 if shown > known else None, may_ask=may_ask, hop=hop)
+        _print_end(last, hop, path_goes_on=shown < path["hops_total"])
         path = client.get("clusters", path["cluster_id"], "route")
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Task, TaskKind, TaskStatus
-from shardlift.model.downtime import down_since
+from shardlift.model.downtime import left_down
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
 from shardlift.summary.wording import NOUNS, count, joined, some, text
@@ -99,7 +99,7 @@ def next_node(task: Task) -> str | None:
 
 
 def _after_abort(standing: Standing, task: Task) -> str:
-    if task.plan.downtime and down_since(task) is not None:
+    if left_down(task):
         stays = "The rollback stays possible." if standing.cluster.kept is not None else ""
         return joined(("The nodes stay as they are, and nobody can retry this task.", stays))
     done = len(standing.done)
