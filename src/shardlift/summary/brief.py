@@ -41,6 +41,7 @@ def _work(one: Standing, may_act: bool) -> tuple[str, str]:
         step = f"step {path.begun} of {len(path.hops)} is done" if path.begun else "no node has changed"
         if one.phase is Phase.PATH_BLOCKED:
             why = "indices are too old" if too_old(one) else "something must be fixed"
+            why = "must be finalized" if path.begun and one.cluster.kept is not None else why
             return f"Waits for {'you' if may_act else 'an operator'}:", f"{step}, and {why}"
         queued = path.waits is not None and path.waits.kind is WaitKind.QUEUE and path.waits.evidence.get("before")
         if queued:

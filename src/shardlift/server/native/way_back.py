@@ -45,7 +45,7 @@ class FinalizeAnswer(KeptAnswer):
 @router.post("/rollback/checks", summary="What a rollback would lose")
 @serves(WayBack.rollback)
 async def check_rollback(caller: SignedIn, task: OfTask) -> RollbackCheck:
-    """Changes nothing, and asks neither the cluster nor its hosts. If no rollback is possible, the error says why."""
+    """Only for administrators. Asks neither the cluster nor its hosts. If there is no rollback, the error says why."""
     kept, cluster = await caller.service.way_back.kept_of(task), await caller.service.cluster(task.cluster_id)
     return RollbackCheck(
         cluster_id=cluster.id,
@@ -63,7 +63,7 @@ async def check_rollback(caller: SignedIn, task: OfTask) -> RollbackCheck:
 )
 @serves(WayBack.rollback)
 async def rollback(caller: SignedIn, task: OfTask) -> TaskDocument:
-    """All that was written since the upgrade stopped the nodes is lost. Answers with a new task."""
+    """Only for administrators. All that was written since the upgrade's stop is lost. Answers with a new task."""
     typed, cluster = native_parsed(RollbackBody, caller.body).confirm, await caller.service.cluster(task.cluster_id)
     if typed != cluster.name:
         lost = losses(await caller.service.way_back.kept_of(task), caller.clock.now())[0]
