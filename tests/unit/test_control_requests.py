@@ -18,7 +18,7 @@ def test_a_task_has_the_requested_policy_until_someone_changes_it(books) -> None
         "--gate", "on_breach=pause", "--window", NIGHTS, "--window", "sat,sun 00:00-24:00",
     )  # fmt: skip
     assert code == 0
-    ours = {"by_hand": False, "host_command": [], "script": "", "reboot": False}  # Shardlift itself works on the hosts
+    ours = {"by_hand": False, "host_command": [], "script": "", "reboot": False, "downtime": False}
     assert task["policy"] == ours | {
         "canary": True,
         "gates": {"search_latency_ms": 50, "on_breach": "pause", "wait_timeout_s": 600},

@@ -17,7 +17,7 @@ from tests.support.api.api_world import NEW, World
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 MINUTE = timedelta(minutes=1)
-OURS = {"by_hand": False, "host_command": [], "script": "", "reboot": False}  # Shardlift itself works on the hosts
+OURS = {"by_hand": False, "host_command": [], "script": "", "reboot": False, "downtime": False}
 WINDOW = "mon-fri 01:00-05:00 Europe/Berlin"
 IMAGE = {"image": NEW}
 
