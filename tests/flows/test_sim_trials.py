@@ -14,6 +14,7 @@ from shardlift.trials.pool import run_trial, trials
 from tests.support.clusters.mutations import MUTATIONS
 from tests.support.clusters.path_mutations import PATH_MUTATIONS
 from tests.support.clusters.trials import template
+from tests.support.clusters.way_back_mutations import WAY_BACK_MUTATIONS
 
 __all__ = ["template"]
 
@@ -51,6 +52,12 @@ PATH_FOUND_BY = {
     "task does not prepare": (1_000_014, "without a good rehearsal"),
     "write block stays": (1_000_289, "half-built indices are left"),
 }
+WAY_BACK_FOUND_BY = {
+    "exclusion ends with the upgrade": (194, "takes a shard copy with the new version"),
+    "kept settings are forgotten": (1798, "allocation.enable is 'primaries' at the end"),
+    "only the first returns": (430, "has not returned"),
+    "returns after writes": (1612, "an automatic rollback drops writes"),
+}
 
 
 @pytest.mark.parametrize("bug", sorted(MUTATIONS))
@@ -68,16 +75,24 @@ def test_planted_bug_of_a_job_is_found(bug: str, template: Path) -> None:
     assert words in " ".join(verdict.violations), f"the seed {seed} no longer finds it"
 
 
-@pytest.mark.parametrize("seed", [1_000_368, 1_000_423], ids=["the wait for a lease ends", "a frozen process wakes up"])
+@pytest.mark.parametrize("bug", sorted(WAY_BACK_MUTATIONS))
+def test_planted_bug_of_the_way_back_is_found(bug: str, template: Path) -> None:
+    seed, words = WAY_BACK_FOUND_BY[bug]
+    with WAY_BACK_MUTATIONS[bug]():
+        verdict = run_trial(seed, template.parent, template)
+    assert words in " ".join(verdict.violations), f"the seed {seed} no longer finds it"
+
+
+@pytest.mark.parametrize("seed", [1_000_368, 1_000_423, 2_000_050], ids=["the wait for a lease ends", "a frozen process wakes up", "a busy cluster after a rollback"])
 def test_a_seed_that_has_found_a_real_bug_finds_none(seed: int, template: Path) -> None:
     assert run_trial(seed, template.parent, template).violations == ()
 
 
 def test_a_seed_always_gives_the_same_trial(template: Path) -> None:
     """Also in another process, which has another order of sets."""
-    seeds = (22, 1_000_005)
+    seeds = (22, 1_000_005, 430)
     mine = [run_trial(seed, template.parent, template) for seed in seeds]
-    assert [(one.outcome, one.violations) for one in mine] == [("SUCCESS", ())] * 2
+    assert [(one.outcome, one.violations) for one in mine] == [("SUCCESS", ()), ("SUCCESS", ()), ("rollback", ())]
     assert [*trials(seeds, template.parent, 1)] == mine
 
 

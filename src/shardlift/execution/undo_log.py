@@ -20,7 +20,9 @@ from shardlift.store.turns import HOSTS, SPARE
 from shardlift.text.printed import named
 
 VALUE, TOKEN, VOTING, LIMIT, JOBS, REPOSITORY = _KINDS = "value", "token", "voting", "limit", "jobs", "repository"
-_BAD_REQUEST, _UNAVAILABLE = 400, 503
+PASSING = frozenset({None, 429, 503})
+"""Each `EngineError.status` after which the same request may succeed."""
+_BAD_REQUEST = 400
 _REFUSED = frozenset({400, 403, 404, 405})
 
 
@@ -272,7 +274,7 @@ class UndoLog:
         try:
             await self._engine.register_again(change.key, definition)
         except EngineError as error:
-            if error.status in {None, _UNAVAILABLE}:
+            if error.status in PASSING:
                 raise
             return f"delete the snapshot repository {named(change.key)}, and register it again: {error.message}"
         return f"Shardlift has registered the snapshot repository {named(change.key)} again"

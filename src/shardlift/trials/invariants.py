@@ -1,4 +1,7 @@
-"""Checks the invariants before every effect and at the end of a trial, and writes its transcript."""
+"""Checks the invariants before every effect and at the end of a trial, and writes its transcript.
+
+`paths.invariants` adds those of several hops. `way_back.invariants` adds the exceptions and rules of a downtime.
+"""
 
 from __future__ import annotations
 

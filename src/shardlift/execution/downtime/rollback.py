@@ -17,6 +17,7 @@ from shardlift.execution.downtime.rejoin import Rejoin
 from shardlift.execution.downtime.state import Downtime
 from shardlift.execution.host_work import host_work
 from shardlift.execution.steps.traffic_removal import traffic_removal
+from shardlift.execution.undo_log import PASSING
 from shardlift.model import Cluster, NodePlan, Plan, Policy, SubStep, Task, TaskKind, TaskStatus
 from shardlift.text.printed import command
 from shardlift.text.readable import some
@@ -157,7 +158,7 @@ class RollbackSteps:
         try:
             definitions = await ctx.engine.repository_definitions()
         except EngineError as error:
-            if error.status is None:
+            if error.status in PASSING:
                 raise
             return (f"Shardlift cannot check the snapshot repositories: {error.message}",)
         for name, definition in definitions.items():
