@@ -93,6 +93,19 @@ async def test_a_full_disk_starts_all_nodes_again_and_a_retry_keeps_all_anew(lab
     assert keeping(lab) == {MASTER, DATA}
 
 
+@pytest.mark.parametrize("retried", [False, True])
+async def test_the_others_do_not_stop_if_a_node_has_died_since_the_check(lab: Lab, retried: bool) -> None:
+    task = await submit(lab)
+    if retried:
+        await lab.drive(once(Event("begun", MASTER, SubStep.NODE_SHUTDOWN), DriverError("its disk is full")))
+        lab.world.kill_node(DATA)
+        await lab.service.retry(task.id)
+    stops = lab.effects_of("stop")
+    dies = once(Event("acted", MASTER, SubStep.CONFIGURATION_BACKUP), lambda: retried or lab.world.kill_node(DATA))
+    assert (await lab.drive(dies)).status is TaskStatus.FAILED
+    assert lab.effects_of("stop") == stops
+
+
 @pytest.mark.parametrize("how", ["the installation fails", "the master does not start"])
 async def test_all_nodes_return_by_themselves_while_no_write_can_be_lost(lab: Lab, how: str) -> None:
     task = await submit(lab)

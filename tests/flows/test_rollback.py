@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from shardlift.access.rights import Level, calling
-from shardlift.errors import BusyError, DriverError, NotPermittedError, RefusedError
+from shardlift.errors import BusyError, DriverError, EngineError, NotPermittedError, RefusedError
 from shardlift.execution.executor import Event
 from shardlift.model import SubStep, Task, TaskStatus
 from shardlift.model.requests import RestartRequest
@@ -60,6 +60,20 @@ async def test_a_repository_works_after_a_snapshot_of_the_new_version(lab: Lab, 
     assert not lab.world.repository_disabled
 
 
+async def test_a_busy_cluster_is_asked_again_for_its_repositories(lab: Lab, upgrade: Task) -> None:
+    await lab.service.snapshots.create(lab.cluster, "after")
+    await lab.clock.sleep(600)
+    back, errors = await lab.service.way_back.rollback(upgrade), [EngineError("too many requests", status=429)]
+
+    def busy(when: str, what: str, _where: str) -> None:
+        if (when, what) == ("before", "register_again") and errors:
+            raise errors.pop()
+
+    lab.fault = busy
+    await assert_rolled_back(lab, back)
+    assert (errors, lab.world.repository_disabled) == ([], False)
+
+
 async def test_a_cluster_that_does_not_answer_rolls_back(lab: Lab, upgrade: Task) -> None:
     for name in upgrade.total:
         lab.world.kill_node(name)
@@ -90,6 +104,14 @@ async def test_no_node_starts_before_all_have_returned(lab: Lab, upgrade: Task) 
     await lab.service.retry(back.id)
     await assert_rolled_back(lab, back)
     assert sorted(lab.effects_of("return")) == [MASTER, MASTER, DATA]
+
+
+async def test_a_rollback_that_fails_starts_no_node_of_an_earlier_half_rollback(lab: Lab, upgrade: Task) -> None:
+    for step in (SubStep.NODE_REPLACEMENT, SubStep.NODE_SHUTDOWN):
+        back = await lab.service.way_back.rollback(upgrade)
+        await lab.drive(once(Event("begun", DATA, step), DriverError("its disk is read-only")))
+        assert (await lab.task(back)).status is TaskStatus.FAILED
+        assert [node.pid for node in lab.world.nodes.values()] == [None, None]
 
 
 async def test_only_an_administrator_rolls_back(lab: Lab, upgrade: Task) -> None:

@@ -22,7 +22,10 @@ async def nothing(*_asked: object, **_more: object) -> None:
 @contextmanager
 def returns_after_writes() -> Iterator[None]:
     """Each failed upgrade rolls back by itself, whatever the new version has accepted."""
-    with patch.object(after_failure, "_why_not_back", nothing), patch.object(RollbackSteps, "_require_no_write", nothing):
+    with (
+        patch.object(after_failure, "_why_not_back", nothing),
+        patch.object(RollbackSteps, "_require_no_write", nothing),
+    ):
         yield
 
 

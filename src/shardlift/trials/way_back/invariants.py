@@ -125,6 +125,7 @@ class WayBackInvariants(Invariants):
     def effect(self, process: Process, call: str, where: str) -> None:
         self.world.advance()
         super().effect(process, call, where)
+        self._canary_is_empty()
         if call == "host.free kept" and set(self.world.nodes[where].kept) == {self.kept}:
             self.violated(f"the kept files of {where} are freed, but the cluster may still roll back")
         if not self.plan.downtime:
@@ -215,6 +216,9 @@ class WayBackInvariants(Invariants):
             self._returns, self._documents_found = self.world.returns, self._documents()
             self.expected = dict(self._settings_at_stop)
             self.note(f"the cluster has its kept state again; {self.world.undone_writes} writes are undone")
+        self._canary_is_empty()
+
+    def _canary_is_empty(self) -> None:
         canary = self._empty_canary
         if canary is None or self.unguarded or canary.image_id == OLD.id:
             return
