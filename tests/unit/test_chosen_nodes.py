@@ -44,12 +44,12 @@ def test_the_nodes_of_a_restart(names: tuple[str, ...], typed: str, chosen: tupl
     ("names", "by", "typed", "says"),
     [
         (BOOKS, "node", "books-ess-esn-1", "did you mean books-ess-esn-1-1? its nodes are books-ess-esn-1-1, books"),
-        (LOGS, "node", "es-1,ES-2", "has no node 'ES-2'; did you mean es-2?"),
+        (LOGS, "node", "es-1*,ES-2", "has no node 'ES-2'; did you mean es-2?"),
         (LOGS, "node", "2", "2 can mean es-10, which is at that position, or es-2"),
         (LOGS, "node", "10", "did you mean es-10?"),
         (LOGS, "node", "data-*", "has no node 'data-*'; its nodes are es-1, es-10, es-2"),
         (LOGS, "node", "es-2*2", "has no node"),
-        (LOGS, "az", "a,B", "is in zone 'B'; did you mean b? its zones are a, b, c"),
+        (LOGS, "az", "B", "is in zone 'B'; did you mean b? its zones are a, b, c"),
         (LOGS, "az", "west", "its zones are a, b, c"),
         (LOGS, "role", "ess-cold", "its nodes are of the types ess"),
     ],
@@ -58,6 +58,22 @@ def test_a_near_name_is_only_suggested(names: tuple[str, ...], by, typed: str, s
     with pytest.raises(UsageError) as refused:
         intent_of(cluster(names), RestartRequest("", by, typed), None)
     assert says in f"{refused.value.message}; {refused.value.remedy}"
+
+
+@pytest.mark.parametrize(
+    ("by", "typed", "says"),
+    [
+        ("node", "es-1,ES-2", "has no node 'ES-2', so the restart skips it; did you mean es-2?"),
+        ("node", "id-a,2", "2 can mean es-10, which is at that position, or es-2, so the restart skips it"),
+        ("node", ",".join([*(f"db-{at}" for at in range(1000)), "es-1"]), "has no node 'db-0'"),
+        ("az", "a,B", "is in zone 'B', so the restart skips it; did you mean b?"),
+    ],
+    ids=lambda value: value[:12],
+)
+def test_a_list_with_an_exact_name_skips_the_unknown_ones_with_a_warning(by, typed: str, says: str) -> None:
+    intent = intent_of(cluster(LOGS), RestartRequest("", by, typed), None)
+    assert intent.chosen == {"es-1"}
+    assert says in f"{intent.skipped[0].reason}; {intent.skipped[0].remedy}"
 
 
 def test_a_replacement_takes_a_position_but_no_pattern() -> None:

@@ -6,7 +6,6 @@ import shlex
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime
-from pathlib import Path
 
 import pytest
 
@@ -20,8 +19,40 @@ from tests.support.clusters.samples import IMAGE, make_cluster
 Command = Callable[..., tuple[int, str, str]]
 THREE = tuple(Member(f"data-{at}", zone=f"z{at}") for at in range(3))
 ONE, TWO = "books-ess-esn-1-1", "books-ess-esn-2-1"
-README = (Path(__file__).parents[2] / "README.md").read_text("utf-8")
-BY_URL = README.partition("```text\n")[2].partition("```")[0]  # it shows what the command prints
+BY_URL = """\
+◆ books can go to OpenSearch 3.8.0, if you mind one thing on its hosts.
+  Otherwise a node does not start. Nothing has started. 3.8.0 is the newest
+  release that one upgrade reaches.
+
+◆ OpenSearch 3.8.0 does not start if these nodes keep their      jvm_options_fit
+  jvm.options: it lacks -javaagent:agent/opensearch-agent.jar,
+  and has -Djava.security.manager, which Java 24 refuses
+    data-0, data-1, data-2
+    Seen: https://github.com/opensearch-project/OpenSearch/issues/18612
+    Move your own lines, such as -Xms and -Xmx, to a file in jvm.options.d; when
+    you install the new version, take its jvm.options. Over SSH, Shardlift
+    changes the file for you
+
+! If such a node ever loses its data folder, it forms a new       bootstrap_over
+  cluster of its own
+    data-0, data-1, data-2
+    Seen: its configuration file still has cluster.initial_cluster_manager_nodes
+    Remove this line on each host; it is only for the first start of a new
+    cluster
+
+Plan: 3 nodes, one at a time
+  1  data-1  keeps its data
+  2  data-2  keeps its data
+  3  data-0  keeps its data; hands over as master first
+
+Time          3 to 12 minutes. A guess
+Nodes up      At least 2 of 3. Clients must try another node if one is away
+Data to move  Nothing. Each node keeps its data
+Way back      No snapshot. Only a snapshot can undo an upgrade
+
+45 other rules hold. Nothing was changed.
+Breaking changes: https://docs.opensearch.org/latest/breaking-changes/
+"""
 
 
 @pytest.fixture
@@ -86,6 +117,11 @@ def test_a_refused_upgrade_looks_like_its_check(books: Command) -> None:
     assert (code, out, err.endswith(f"{verdict}\n{refusal}")) == (3, "", True), err
 
 
+def test_a_blocked_plan_names_its_canary(books: Command) -> None:
+    code, out, _ = books("check", "books", "--backup-check", "--canary")
+    assert (code, f"  1  {TWO}  canary; " in out) == (3, True)
+
+
 def test_the_printed_command_begins_what_was_checked(books: Command) -> None:
     out = books("check", "books", "--canary", "--strategy", "in_place")[1]
     assert f"  1  {TWO}  canary; 10 copies (" in out
@@ -141,7 +177,7 @@ def test_a_path_that_can_go_has_no_finding_of_the_single_upgrade(shardlift: Comm
     assert shardlift("cluster", "create", "mail", "--image", "elasticsearch:7.17", "--driver", "sim")[0] == 0
     page = tmp_path / "report.html"
     code, out, _ = shardlift("check", "mail", "--to", "9.5.3", "--report", str(page))
-    assert (code, out.splitlines()[0]) == (3, "✓ mail can go to Elasticsearch 9.5.3 in 2 steps now.")
+    assert (code, out.splitlines()[0]) == (3, "✓ mail can go to Elasticsearch 9.5.3 in 2 hops now.")
     assert "The exit code is 3, because a single upgrade does not lead there." in out
     assert "       shardlift reindex mail --for elasticsearch:9.5.3" in out.splitlines()
     for shown in (out, page.read_text()):

@@ -21,7 +21,7 @@ def books(shardlift):
 def test_an_upgrade_path_starts_only_when_a_person_approves_it(books) -> None:
     code, out, err = books("upgrade", "books", "--to", "opensearch:3.4.0")
     assert code == 3
-    assert out.startswith("✓ books can go to OpenSearch 3.4.0 in 3 steps now.\n")
+    assert out.startswith("✓ books can go to OpenSearch 3.4.0 in 3 hops now.\n")
     assert "  1  Elasticsearch 6.8.23 to OpenSearch 1.3.20\n  2  OpenSearch 1.3.20 to OpenSearch 2.19.6\n" in out
     assert "2.19.6\n     It cannot open 5 indices: index-1" in out
     assert "`shardlift upgrade books --to opensearch:3.4.0 --yes`" in err
@@ -80,7 +80,7 @@ def test_a_person_at_the_terminal_is_asked(books, monkeypatch) -> None:
     for answer, started in (("n\n", 0), ("y\n", 1)):
         monkeypatch.setattr("sys.stdin", Terminal(answer))
         code, _, err = books("upgrade", "books", "--to", "opensearch:3.4.0")
-        assert "Run these 3 steps" in err
+        assert "Run these 3 hops" in err
         assert code == (0 if started else 3)
         assert books("task", "list", "books", "--json")[1]["total"] == started
 
@@ -102,7 +102,7 @@ def test_watching_a_waiting_upgrade_path_says_how_to_continue_it(books) -> None:
     assert "run `shardlift route watch books`" in err.splitlines()[-1]
     shown = books("route", "show", "books")[1].splitlines()
     assert shown[0].endswith(" 5 indices are too old for OpenSearch 2.19.6.")
-    assert shown[2:4] == ["  ✓  step 1  OpenSearch 1.3.20  done", "  ·  step 2  OpenSearch 2.19.6  not begun"]
+    assert shown[2:4] == ["  ✓  hop 1  OpenSearch 1.3.20  done", "  ·  hop 2  OpenSearch 2.19.6  not begun"]
     _, out, err = books("route", "abort", "books")
-    assert out.startswith("! The upgrade path of books to OpenSearch 3.4.0 is aborted. No further step begins.\n")
+    assert out.startswith("! The upgrade path of books to OpenSearch 3.4.0 is aborted. No further hop begins.\n")
     assert err == "", "no task is left that anything must drive"

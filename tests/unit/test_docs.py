@@ -12,6 +12,7 @@ import pytest
 from shardlift.cli.commands.docs import anchor, find, headings, pages
 from shardlift.cli.main import COMMANDS
 from shardlift.model import Gates, Strategy, SubStep, WaitAction, commands_for
+from shardlift.model.finding import NAMES_KNOWN
 from shardlift.planning.advice import blocked_copies
 from shardlift.planning.estimates import new_indices
 from shardlift.planning.gates import gates_unknown
@@ -65,7 +66,7 @@ def test_the_generated_lists_are_current(reference: Any):
 
 
 def test_rules_outside_the_lists_are_documented():
-    outside = {blocked_copies.RULE, new_indices.RULE, CLUSTER_FREE, ZONE_KNOWN}
+    outside = {blocked_copies.RULE, new_indices.RULE, CLUSTER_FREE, NAMES_KNOWN, ZONE_KNOWN}
     assert outside <= sections((ROOT / "docs/rules.md").read_text("utf-8"))
     gates = Gates(search_latency_ms=1, write_latency_ms=1, rejections=1, heap_percent=1, disk_percent=1)
     documented = {row[1].strip("`") for row in rows("docs/control.md", "`[a-z_]+`")}

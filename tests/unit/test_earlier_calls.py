@@ -80,6 +80,27 @@ def test_a_new_zone_is_a_finding(books: Callable[..., tuple[int, Any, str]]) -> 
     assert [one["subject"] for one in out["findings"] if one["rule"] == "zone_known"] == ["zone-z"]
 
 
+def test_a_restart_skips_an_unknown_node_and_warns(books: Callable[..., tuple[int, Any, str]]) -> None:
+    words = ("restart", "books", "--node", "books-ess-esn-1-1,books-ess-esn-2", "--json")
+    code, out, _ = books(*words, "--check")
+    assert (code, [one["subject"] for one in out["findings"] if one["rule"] == "names_known"]) == (
+        0,
+        ["books-ess-esn-2"],
+    )
+    code, out, err = books(*words)
+    assert (code, out["batches"], err.count("warning")) == (0, [["books-ess-esn-1-1"]], 1)
+    assert "warning: cluster books has no node 'books-ess-esn-2', so the restart skips it; did you mean books-" in err
+
+
+@pytest.mark.asyncio(loop_scope="session")
+async def test_a_restart_through_css_skips_an_unknown_node_and_warns(world: World) -> None:
+    body = {"type": "node", "value": f"{world.cluster.nodes[0].id},typo"}
+    with structlog.testing.capture_logs() as logs:
+        answer = await world.call("POST", world.path("/restart").replace("/v1.0/", "/v2.0/"), body=body)
+    assert answer.status_code == 200, answer.text
+    assert "unknown_name" in [line["event"] for line in logs]
+
+
 def test_a_zone_in_another_case_is_a_mistake_unless_the_setting_names_it(
     books: Callable[..., tuple[int, Any, str]], monkeypatch: pytest.MonkeyPatch
 ) -> None:

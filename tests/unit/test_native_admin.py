@@ -61,7 +61,7 @@ async def create_keys(api: ApiClient) -> tuple[Credentials, Credentials]:
 
 async def ended(api: ApiClient, who: Credentials | None, begun: httpx.Response) -> dict[str, Any]:
     assert begun.status_code == 202, begun.text
-    answer = await ask(api, who, "GET", f"/operations/{begun.json()['operation_id']}?wait_s=60")
+    answer = await ask(api, who, "GET", f"/operations/{begun.json()['operation_id'].upper()}?wait_s=60")
     assert answer.json()["status"] != "RUNNING", answer.text
     return answer.json()
 

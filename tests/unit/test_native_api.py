@@ -72,6 +72,8 @@ async def test_the_api_lists_images_and_targets(world: World) -> None:
     assert [one["image_id"] for one in every["images"]] == [image.id for image in world.service.backend.images()]
     cross = (await world.call("GET", clusters(world, "/targets"), {"upgrade_type": "cross"})).json()
     assert world.target.id in [one["image_id"] for one in cross["images"]]
+    assert (await world.call("GET", clusters(world, "/targets"), {"upgrade_type": "Cross"})).json() == cross
+    assert (await world.call("GET", clusters(world, "/targets"), {"upgrade_type": "CROSS_ENGINE"})).status_code == 200
     assert_error(await world.call("GET", clusters(world, "/targets"), {"upgrade_type": "up"}), 400, "CSS.0001")
 
 

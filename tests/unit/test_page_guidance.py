@@ -66,7 +66,8 @@ async def test_an_old_tab_hears_who_has_ended_the_task_and_activity_has_it_in_wo
     await browser.press(f"/tasks/{task.id}/do/abort", confirm="books")
     assert f"This upgrade was ended by {who} at" in (await browser.press(f"/tasks/{task.id}/do/resume")).text
     await browser.press("/clusters/books/path/abort", confirm="wrong")
-    await world.api.call(key, "POST", f"/api/v1/tasks/{task.id}/pause", token=True)
+    answer = await world.api.call(key, "POST", f"/api/v1/tasks/{task.id}/pause", token=True)
+    assert f"; {who} ended it" in answer.text
     refused = await words(browser, f"/activity?refused=yes&cluster={world.cluster.id}")
     assert f"{who} Pause the task: books Refused: not possible in that state" in refused
     assert f"{who} Change an upgrade path: books Refused: a value is wrong" in refused

@@ -40,6 +40,7 @@ from shardlift.model.values.numbers import duration, number, percent, rate, size
         (size, "1 GiB", 2**30),
         (size, "1,5TB", 3 * 2**39),
         (size, "512M", 2**29),
+        (whole_days, "1440M", 1),
         *((size, typed, 2**31) for typed in ("2Gi", "2 gigabytes", "2 Gibibyte", "2\u00a0Go", "2 048 MiB", "2GByte")),
         *((number, typed, 1_000_000) for typed in ("1,000,000", "1.000.000", "1\u202f000\u202f000", "1'000'000")),
         *((number, typed, 1234.5) for typed in ("1,234.5", "1.234,5", "1 234,5")),

@@ -253,4 +253,4 @@ def test_watching_a_path_again_goes_on_once_its_obstacle_is_gone(shardlift) -> N
     assert shardlift("route", "resume", "maps")[0] == 0
     code, _, err = shardlift("route", "watch", "maps")
     assert (code, sum(line.endswith(": stopped") for line in logged(err))) == (0, 3), err
-    assert logged(err)[-1].startswith("step 2 of 2: maps runs OpenSearch 3.4.0: 3 nodes in ")
+    assert logged(err)[-1].startswith("hop 2 of 2: maps runs OpenSearch 3.4.0: 3 nodes in ")

@@ -115,3 +115,8 @@ class Audit:
     async def prune(self) -> None:
         """Remove records that are too old, and the oldest of each project and kind beyond the limit."""
         await self._store.prune(self._records_max, self._clock.now() - self._age)
+
+
+def actor(row: AuditRow) -> str:
+    """Return who has acted, as people call them."""
+    return row.actor.removeprefix("user:").removeprefix("person:")

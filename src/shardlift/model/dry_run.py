@@ -44,6 +44,7 @@ class NodeForecast:
     rebuilt_bytes: int = 0
     waiting: int = 0
     alone: int = 0
+    canary: bool = False
 
 
 @dataclass(frozen=True, slots=True)

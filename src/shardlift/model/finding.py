@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+NAMES_KNOWN = "names_known"  # the rule that warns of a name in a list that matches no node
+
 
 class Severity(StrEnum):
     """BLOCK stops the operation. Shardlift reports WARN and continues."""

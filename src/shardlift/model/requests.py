@@ -15,6 +15,7 @@ from shardlift.model import (
     TaskKind,
     ZoneChange,
 )
+from shardlift.model.finding import Finding
 
 T = TypeVar("T")
 
@@ -158,6 +159,7 @@ class Intent:
     `chosen`: names of the nodes, None for those that do not run the image yet. `to_zones`: the new zones of those that
     move. `unsaved`: nodes come back with an empty disk, and Shardlift does not evacuate them before. `zones`: the
     requested change of zones. `rehearse`: the same as in UpgradeRequest. `hosts`: the new host of each node that moves.
+    `skipped`: warnings of names in the request that match no node.
     """
 
     kind: TaskKind
@@ -174,6 +176,7 @@ class Intent:
     needs_batches: bool = False
     policy: Policy = field(default_factory=Policy)
     rehearse: bool | None = None
+    skipped: tuple[Finding, ...] = ()
 
     @property
     def installs(self) -> bool:

@@ -8,12 +8,19 @@ from typing import Annotated
 
 from pydantic import BeforeValidator, Field
 
+from shardlift.model.values import spelled
+
 _UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 _NAME = re.compile(r"[A-Za-z0-9._:-]{1,128}")
 _IPV6_SITE_BITS = 64
 _WHOLE = re.compile(r"-?[0-9]{1,30}")
 
 UPGRADE_TYPES = {"same": "same", "cross": "cross", "cross-engine": "cross-engine", "crossEngine": "cross-engine"}
+
+
+def upgrade_type_named(word: object) -> object:
+    """Return the upgrade type that a word means in any spelling, or else the word."""
+    return next((one for name, one in UPGRADE_TYPES.items() if spelled(name) == spelled(word)), word)
 
 
 def is_uuid(text: str) -> bool:

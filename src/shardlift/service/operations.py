@@ -22,6 +22,7 @@ from shardlift.access.audit import FAILED, Act, Audit, acting, current_act
 from shardlift.access.rights import Right, guarded, needs
 from shardlift.errors import BusyError, NotFoundError, ShardliftError, error_of
 from shardlift.model.job import Job, JobKind, JobStatus
+from shardlift.model.values import spelled
 from shardlift.store.jobs import JobStore
 from shardlift.store.store import Store
 from shardlift.system.clock import Clock
@@ -143,12 +144,12 @@ class Operations:
     @needs(Right.FOLLOW_OPERATIONS)
     async def show(self, operation_id: str, wait_s: float = 0) -> Operation:
         """Return any operation, as `show_own` does."""
-        return await self.show_own(operation_id, wait_s)
+        return await self.show_own(spelled(operation_id), wait_s)
 
     @needs(Right.FOLLOW_OPERATIONS)
     async def abort(self, operation_id: str) -> Operation:
         """End any operation, as `abort_own` does."""
-        return await self.abort_own(operation_id)
+        return await self.abort_own(spelled(operation_id))
 
     @needs(Right.OPEN_PAGE)
     async def show_own(self, operation_id: str, wait_s: float = 0) -> Operation:

@@ -10,7 +10,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from shardlift.access.agencies import Agencies
-from shardlift.access.audit import Audit, note
+from shardlift.access.audit import ACCEPTED, Audit, actor, note
 from shardlift.access.keys import Keys
 from shardlift.access.rights import Right, guarded, needs
 from shardlift.access.sessions import Sessions
@@ -20,6 +20,7 @@ from shardlift.errors import (
     DriverError,
     EngineError,
     NotFoundError,
+    RefusedError,
     UsageError,
 )
 from shardlift.execution.backend import Backend
@@ -502,7 +503,13 @@ class Service:
         """Change the task, and return it as it is afterwards."""
         task = await self.task(task_id, project_id)
         note(action, project_id=task.project_id, cluster_id=task.cluster_id, task_id=task.id)
-        await change(task)
+        try:
+            await change(task)
+        except RefusedError as error:
+            rows = (await self.audit.list(task.project_id, task_id=task.id)).items if task.aborting else ()
+            if by := next((row for row in reversed(rows) if row.action == "abort" and row.outcome == ACCEPTED), None):
+                raise RefusedError(f"{error.message}; {actor(by)} ended it", remedy=error.remedy) from error
+            raise
         return await self.task(task_id)
 
 

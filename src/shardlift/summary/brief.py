@@ -37,7 +37,7 @@ def _work(one: Standing, may_act: bool) -> tuple[str, str]:
     if one.is_idle:
         return "", _idle(one)
     if path is not None and one.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
-        step = f"step {path.begun} of {len(path.hops)} is done" if path.begun else "no node has changed"
+        step = f"hop {path.begun} of {len(path.hops)} is done" if path.begun else "no node has changed"
         if one.phase is Phase.PATH_BLOCKED:
             why = "indices are too old" if too_old(one) else "something must be fixed"
             return f"Waits for {'you' if may_act else 'an operator'}:", f"{step}, and {why}"

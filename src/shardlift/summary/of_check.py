@@ -65,7 +65,7 @@ def upgrade_verdict(
 
 def upgrade_wish(goal: Image, hops: int = 1) -> str:
     """Return the words that continue "books can ..."."""
-    return f"go to {release(goal.engine, goal.version)}{f' in {hops} steps' if hops > 1 else ''}"
+    return f"go to {release(goal.engine, goal.version)}{f' in {hops} hops' if hops > 1 else ''}"
 
 
 def move_verdict(cluster: Cluster, request: Move, report: CheckReport, now: datetime, needs: Sequence[Fact]) -> Summary:

@@ -213,7 +213,7 @@ def path_summary(
     assert path is not None, "the caller has looked"
     waits, you = path.waits, "you" if may_act else "an operator"
     there = "its next release" if goal is None else release(goal.engine, goal.version)
-    so_far = f"Step {path.begun} of {len(path.hops)} is done. " if path.begun else "No node has changed. "
+    so_far = f"Hop {path.begun} of {len(path.hops)} is done. " if path.begun else "No node has changed. "
     version = Fact("Version", f"{cluster.version} to {goal.version if goal else 'the next one'}")
     if standing.phase is Phase.PATH_WAITS:
         said, detail = text("{} is about to go to {}", cluster.name, there), f"{so_far}Shardlift checks it first."

@@ -60,7 +60,7 @@ def facts(standing: Standing, records: Sequence[AuditRecord], *, of_task: bool) 
         yield Fact("task", what, text("started {}{}", at_time(task.created_at, standing.now), by))
     if (path := standing.path) is not None and len(path.hops) > 1:
         step = (path.number_of(task.id) if task else None) or path.begun
-        yield Fact("path", f"step {step} of {len(path.hops)}" if step else count(len(path.hops), "step"))
+        yield Fact("path", f"hop {step} of {len(path.hops)}" if step else count(len(path.hops), "hop"))
 
 
 _NO_TASK = frozenset({Phase.INCOMPLETE, Phase.PATH_WAITS, Phase.PATH_BLOCKED})

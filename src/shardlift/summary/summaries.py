@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from shardlift.access.audit import ACCEPTED
+from shardlift.access.audit import ACCEPTED, actor
 from shardlift.model import Cluster, ReindexPlan, StepStatus, Task
 from shardlift.model.requests import Move
 from shardlift.service.service import Service
-from shardlift.store.audit import AuditRow
 from shardlift.summary.costs import costs
 from shardlift.summary.data import AuditRecord, Fact, Summary
 from shardlift.summary.failure import cause_of
@@ -84,10 +83,6 @@ async def records_of(service: Service, task: Task) -> list[AuditRecord]:
     """Return what people have done to the task, the newest first."""
     rows = (await service.audit.list(task.project_id, limit=_RECORDS_MAX, task_id=task.id)).items
     return [AuditRecord(row.at, actor(row), row.action, row.outcome == ACCEPTED) for row in rows]
-
-
-def actor(row: AuditRow) -> str:
-    return row.actor.removeprefix("user:").removeprefix("person:")
 
 
 async def old_indices(service: Service, standing: Standing) -> ReindexPlan | None:

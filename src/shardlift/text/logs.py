@@ -13,7 +13,7 @@ from structlog.typing import ExcInfo
 
 from shardlift.text.printed import printable
 
-_SHOWN_BY_COMMANDS = {"sub-step failed", "upgrade path waits", "new_zone"}
+_SHOWN_BY_COMMANDS = {"sub-step failed", "upgrade path waits", "new_zone", "unknown_name"}
 
 
 def configure_logs(*, as_json: bool = False) -> None:

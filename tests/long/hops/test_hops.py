@@ -131,7 +131,7 @@ async def follow_upgrade_path(real: LoadedCluster) -> UpgradePath:
     code, shown, errors = await command(home, "upgrade", name, "--to", WAY[-1], *via)
     say(f"{shown}\n{errors}")
     assert code == REFUSED
-    assert "this needs an upgrade path of 4 steps; nothing was started" in errors
+    assert "this needs an upgrade path of 4 hops; nothing was started" in errors
     assert all(release_name(image) in shown for image in WAY), "every hop is shown"
     for hop, source, target in ((3, OS_1, OS_2), (4, OS_2, OS_3)):
         named = shown.partition(f"\n  {hop}  {release_name(source)} to {release_name(target)}")[2].splitlines()[1]

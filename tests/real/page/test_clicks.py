@@ -173,14 +173,14 @@ def test_several_steps_with_a_snapshot_and_old_indices(site: Site, context: Brow
     page.locator("[name=image]").select_option("elasticsearch:9.2.8")
     page.get_by_label("Take a snapshot before").check()
     press(page, "Start the upgrade")
-    see(page, "mail can go to Elasticsearch 9.2.8 in 2 steps now")
+    see(page, "mail can go to Elasticsearch 9.2.8 in 2 hops now")
     assert site.ask("GET", "clusters/mail/tasks")["total"] == 0, "nobody had seen the plan of this release"
     press(page, "Start the upgrade")
     see(page, "mail waits for you: 5 indices are too old")
     assert [one["state"] for one in site.ask("GET", "clusters/mail/snapshots")["snapshots"]] == ["SUCCESS"]
     follow(page, "Clusters")
     follow(page, "1 waits for you")
-    expect(page.locator("#clusters")).to_contain_text("step 1 of 2 is done")
+    expect(page.locator("#clusters")).to_contain_text("hop 1 of 2 is done")
     follow(page, "mail")
     page.locator("#stages a").first.click()
     expect(page.locator("#old tbody tr")).to_have_count(5)

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from shardlift.cli.commands.tasks import Watch, begin_or_watch
+from shardlift.cli.connection.client import Client
 from shardlift.cli.connection.session import client_of, session_of
 from shardlift.cli.display.activities import post_watched
 from shardlift.cli.display.check import check_sheet
 from shardlift.cli.display.output import AsJson, print_json, say
 from shardlift.cli.options.common import ByHand, ClusterRef, Gate, HostCommand, Verbose, Window, policy_body, types_of
-from shardlift.errors import RefusedError, UsageError
+from shardlift.errors import RefusedError, ShardliftError, UsageError
+from shardlift.model.finding import NAMES_KNOWN
 from shardlift.model.values import listed
 from shardlift.text.readable import some
 
@@ -124,7 +127,19 @@ def restart(
     value = types_of(value) if by == "role" else value
     policy = policy_body(canary=canary, gate=gate, window=window, by_hand=by_hand, host_command=host_command)
     body = {"by": by, "value": value, "policy": policy, "script": str(run.absolute()) if run else "", "reboot": reboot}
+    if by != "role" and "," in value and not check:  # the check has the findings
+        _warn_of_skipped(client_of(context), cluster, by, value)
     _begin(context, cluster, "restart", body, check=check, watch=watch, as_json=as_json)
+
+
+def _warn_of_skipped(client: Client, ref: str, by: str, value: str) -> None:
+    """Say which names of the list match no node. Only a list that may have one costs a check."""
+    with suppress(ShardliftError):  # the start says it
+        nodes = client.get("clusters", ref, states=False)["nodes"]
+        if {*listed(value)} - {node[key] for node in nodes for key in (("zone",) if by == "az" else ("id", "name"))}:
+            for one in post_watched(client, ref, "restart", "checks", body={"by": by, "value": value})["findings"]:
+                if one["rule"] == NAMES_KNOWN:
+                    say(f"warning: {one['reason']}; {one['remedy']}")
 
 
 def _begin(

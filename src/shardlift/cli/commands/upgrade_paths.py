@@ -90,7 +90,7 @@ def upgrade_by_path(
     if not report["ok"]:
         findings = [finding for hop in hops for finding in hop["findings"] if finding["severity"] == "block"]
         raise RefusedError(
-            f"the upgrade path of {len(hops)} steps cannot start now",
+            f"the upgrade path of {len(hops)} hops cannot start now",
             tuple(Finding(**one) for one in findings) if as_json else (),  # a person has just read the findings
             remedy="fix what blocks it, then run the command again",
         )
@@ -110,13 +110,13 @@ def _approved(report: Document, *, as_json: bool) -> bool:
     """Return the answer of the person at the terminal, False if there is none."""
     if as_json or not at_terminal():
         return False
-    return typer.confirm(f"Run these {len(report['hops'])} steps one after the other?", default=False, err=True)
+    return typer.confirm(f"Run these {len(report['hops'])} hops one after the other?", default=False, err=True)
 
 
 def _how(ref: str, body: Document, report: Document, *, as_json: bool) -> int:
     begin = upgrade_command(ref, body, "--yes")
     remedy = f"to run them without a question, use `{begin}`"
-    message = f"this needs an upgrade path of {len(report['hops'])} steps; nothing was started"
+    message = f"this needs an upgrade path of {len(report['hops'])} hops; nothing was started"
     if as_json:
         print_json({"error": RefusedError.code, "message": message, "remedy": remedy, "route": report})
     else:

@@ -31,7 +31,7 @@ def check_sheet(report: Document, cluster: str, *, reindex: bool = False) -> She
     _add_file_changes(sheet, report.get("file_changes", ()))
     if "hops" in report:
         _add_hops(sheet, hops, cluster, reindex=reindex)
-    add_plan(sheet, hops[0], "Plan of step 1" if "hops" in report else "Plan")
+    add_plan(sheet, hops[0], "Plan of hop 1" if "hops" in report else "Plan")
     sheet.blank().fields(facts_of(summary)).blank()
     _add_rules(sheet, hops)
     for page in dict.fromkeys(filter(None, (hop.get("read_first") for hop in hops))):
@@ -61,7 +61,7 @@ def _add_file_changes(sheet: Sheet, changes: Iterable[Document]) -> None:
 
 
 def _add_hops(sheet: Sheet, hops: Sequence[Document], cluster: str, *, reindex: bool) -> None:
-    sheet.blank().text(f"Upgrade path: {counted(len(hops), 'step')}, each a rolling upgrade", style="bold")
+    sheet.blank().text(f"Upgrade path: {counted(len(hops), 'hop')}, each a rolling upgrade", style="bold")
     for number, hop in enumerate(hops, 1):
         source, target = release_name(hop["from"]), release_name(hop["to"])
         amounts = [

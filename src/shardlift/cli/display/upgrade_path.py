@@ -26,7 +26,7 @@ def print_upgrade_path(client: Client, path: Document, *, as_json: bool) -> None
     rows = []
     for number, hop in enumerate(path["hops"], 1):
         state, words = _HOPS.get(hop["status"], ("trouble", "failed" if runs else "ended early"))
-        rows.append((sheet.mark(state), f"step {number}", _target(hop), words))
+        rows.append((sheet.mark(state), f"hop {number}", _target(hop), words))
     sheet.blank().table([""] * 4, rows, indent=2).blank()
     if runs and path["waiting_for"]:
         add_remedy(sheet, f"It waits for {path['waiting_for']}", indent=0)
@@ -42,7 +42,7 @@ def _in_short(path: Document, name: str) -> tuple[str, str]:
     aborted = f"The upgrade path of {name} to {goal} is aborted"
     if any(hop["status"] == TaskStatus.RUNNING for hop in path["hops"]):
         return "running", f"{aborted}. Step {path['hop']} ends at its next safe point."
-    return "warn", f"{aborted}. No further step begins."
+    return "warn", f"{aborted}. No further hop begins."
 
 
 def _target(hop: Document) -> str:

@@ -52,7 +52,7 @@ def watch_task(session: Session, task_id: str, *, as_json: bool, since: int | No
     _print_end(followed)
     if followed.task["status"] == TaskStatus.SUCCESS and followed.summary.get("state") in {"waiting", "needs_operator"}:
         follow_path = command("shardlift route watch {}", followed.told.get("cluster_name") or cluster_id)
-        say(f"its upgrade path has further steps; {next_step(session, follow_path)}")
+        say(f"its upgrade path has further hops; {next_step(session, follow_path)}")
     if as_json:
         print_json(followed.whole())
     return 0 if followed.task["status"] == TaskStatus.SUCCESS else 1
@@ -179,7 +179,7 @@ def _follow_hops(session: Session, path: Document, *, may_ask: bool, is_new: boo
             return path
         shown += 1
         followed = Followed(client.get("tasks", path["hops"][shown - 1]["task_id"], summary=True))
-        hop = f"step {shown} of {path['hops_total']}" if path["hops_total"] > 1 else ""
+        hop = f"hop {shown} of {path['hops_total']}" if path["hops_total"] > 1 else ""
         _Watcher(session, followed, 0 if shown > known else None, may_ask=may_ask, hop=hop).follow()
         _print_end(followed, hop)
         path = client.get("clusters", path["cluster_id"], "route")
@@ -198,7 +198,7 @@ def _is_due(path: Document) -> bool:
 
 
 def _tried_again(client: Client, path: Document) -> Document:
-    say("checking the next step again ...")
+    say("checking the next hop again ...")
     for _ in range(_LOOKS_MAX):
         client.sleep(_LOOK_S)
         if (now := client.get("clusters", path["cluster_id"], "route")) != path:
@@ -228,7 +228,7 @@ def _draw_path(sheet: Sheet, path: Document) -> None:
     if summary := path.get("summary"):
         sheet.headline(summary["state"], summary["sentence"])
         if path["hops_total"] > 1:
-            bar(sheet, path["hop"] / path["hops_total"], f"{path['hop']} of {path['hops_total']} steps")
+            bar(sheet, path["hop"] / path["hops_total"], f"{path['hop']} of {path['hops_total']} hops")
         sheet.blank().text(summary["detail"], indent=2).blank()
         of_cluster(sheet, path["live"])
     elif path.get("waiting_for"):
@@ -241,7 +241,7 @@ def _print_end_of_path(client: Client, ref: str, path: Document) -> None:
     if path["status"] == UpgradePathStatus.SUCCESS:  # its last hop has said so
         return
     if path["status"] != UpgradePathStatus.RUNNING:
-        _headline(sheet, "warn", f"The upgrade path of {ref} has ended after {done} of {len(hops)} steps.")
+        _headline(sheet, "warn", f"The upgrade path of {ref} has ended after {done} of {len(hops)} hops.")
     elif done == path["hop"]:  # a hop that has failed has said what to do
         if summary := client.get("clusters", path["cluster_id"], "route", summary=True).get("summary"):
             _headline(sheet, summary["state"], f"{summary['sentence']}.")

@@ -133,7 +133,9 @@ def lifetime(value: object, unit: str = "s") -> float:
 
 def whole_days(value: object) -> int:
     """Return a lifetime in days. Months and years are rounded up. Raises WrongValueError."""
-    days = lifetime(value, "d")
+    days = duration(value, "d")
+    if days != int(days):  # `1440M` is a day: nobody means 120 years
+        days = lifetime(value, "d")
     if days != int(days) and not re.search(r"mo|(?<!a)y|^p\d{1,9}m", _words(value)):
         raise WrongValueError(f"{tidy(value)!r} is not a whole number of days", "write it as 30 or 30d")
     return math.ceil(days)

@@ -131,6 +131,7 @@ class _Tally:
             rebuilt_bytes=self.rebuilt_bytes,
             waiting=self.waiting,
             alone=self.alone,
+            canary=node.canary,
         )
 
 

@@ -36,6 +36,7 @@ from shardlift.planning.estimates.eta import eta
 from shardlift.releases.dates import released
 from shardlift.releases.plain import plain_release
 from shardlift.server.css.schemas import IMAGE_REF, ErrorBody, Truth
+from shardlift.server.names import upgrade_type_named
 from shardlift.service.tasks.policies import policy_of
 from shardlift.summary.data import ActionKind, State
 from shardlift.summary.phase import Phase, away_nodes, phase_of
@@ -68,6 +69,7 @@ def _read_release(value: object) -> object:
 # An image as people name it: `OpenSearch 3.4.0`, a display name or an id.
 ImageRef = Annotated[str, BeforeValidator(_read_release), Field(pattern=IMAGE_REF)]
 # Text of what is no text in our data, such as a version. A count of what our data lists.
+UpgradeType = Annotated[Literal["same", "cross", "cross-engine", "crossEngine"], BeforeValidator(upgrade_type_named)]
 Text = Annotated[str, BeforeValidator(str)]
 Count = Annotated[int, BeforeValidator(len)]
 
@@ -164,9 +166,7 @@ class UpgradeBody(BaseModel):
 
     image: ImageRef = Field(description="Image to go to: `opensearch:3.4.0` or an image id")
     strategy: Strategy | None = Field(default=None, description="The strategy; that of the cluster by default")
-    upgrade_type: Literal["same", "cross", "cross-engine", "crossEngine"] | None = Field(
-        default=None, description="Refuse an image that is another kind of hop"
-    )
+    upgrade_type: UpgradeType | None = Field(default=None, description="Refuse an image that is another kind of hop")
     backup_check: Truth = Field(default=False, description="Refuse unless every index is in a successful snapshot")
     load_check: Truth = Field(default=False, description="Refuse while the nodes are under load")
     snapshot: Truth = Field(default=False, description="Take a snapshot first; only `route` and `groups` begin this")
@@ -490,6 +490,7 @@ class NodeForecastDocument(Document):
     rebuilt_bytes: int = Field(description="Their size")
     waiting: int = Field(description="In place: copies that wait on its disk for its return")
     alone: int = Field(description="Those of them that are started nowhere else")
+    canary: bool = Field(description="Whether it is the canary; a check without a plan says it only here")
 
 
 class DecisionDocument(Document):

@@ -4,7 +4,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated
 
 from fastapi import APIRouter, Query, Request
 from pydantic import Field
@@ -37,6 +37,7 @@ from shardlift.server.native.schemas import (
     TaskDocument,
     TaskPage,
     UpgradeBody,
+    UpgradeType,
 )
 from shardlift.server.native.summaries import (
     live_of,
@@ -115,9 +116,7 @@ async def list_activities(found: OfCluster) -> ActivityList:
 @serves(Right.READ)
 async def list_targets(
     found: OfCluster,
-    upgrade_type: Annotated[
-        Literal["same", "cross", "cross-engine", "crossEngine"], Query(description="Which kind of hop")
-    ],
+    upgrade_type: Annotated[UpgradeType, Query(description="Which kind of hop")],
 ) -> ImagePage:
     """The most recommended first."""
     images = await found.service.targets(found.cluster.id, UPGRADE_TYPES[upgrade_type], found.scope)

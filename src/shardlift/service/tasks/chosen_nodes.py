@@ -14,7 +14,7 @@ from shardlift.model.values import spelled, tidy
 from shardlift.model.values.names import did_you_mean, fits
 from shardlift.text.readable import some
 
-_SEARCHES_MAX = 50  # each looks at all nodes
+_SEARCHES_MAX, _MISTAKES_MAX = 50, 10  # each looks at all nodes
 
 
 def one_node(cluster: Cluster, ref: str, field: str, error: type[ShardliftError] = NotFoundError) -> Node:
@@ -51,38 +51,47 @@ def one_node(cluster: Cluster, ref: str, field: str, error: type[ShardliftError]
     )
 
 
-def named_nodes(cluster: Cluster, refs: Sequence[str], field: str) -> list[Node]:
-    """Return the nodes of names as `one_node` takes them, and of patterns such as `data-*`.
+def named_nodes(cluster: Cluster, refs: Sequence[str], field: str) -> tuple[list[Node], list[UsageError]]:
+    """Return the nodes of names as `one_node` takes them, and of patterns such as `data-*`; and the first mistakes.
 
-    Raises UsageError for each that matches no node, because the node that it was meant for would be left out.
+    Raises the first mistake unless the list has the exact name or id of a node. Earlier releases took such a list.
     """
     exact = {key: node for node in cluster.nodes for key in (node.id, node.name)}
-    patterns = [ref for ref in refs if "*" in ref and ref not in exact]
-    if (count := len(patterns) + sum(ref.isdecimal() and ref not in exact for ref in refs)) > _SEARCHES_MAX:
+    searched = {ref for ref in refs if ref not in exact and ("*" in ref or ref.isdecimal())}
+    if len(searched) > _SEARCHES_MAX:
         reason = f"at most {_SEARCHES_MAX} patterns and positions"
-        raise UsageError(reason, field=field, value=count, remedy="write the names of the nodes")
-    found: list[Node] = []
+        raise UsageError(reason, field=field, value=len(searched), remedy="write the names of the nodes")
+    found, lenient = [], not exact.keys().isdisjoint(refs)
+    mistakes: list[UsageError] = []
     for ref in refs:
-        fitting = [node for node in cluster.nodes if fits(node.name, tidy(ref))] if ref in patterns else []
-        found += fitting or [exact.get(ref) or one_node(cluster, ref, field, UsageError)]
-    return found
+        if len(mistakes) >= _MISTAKES_MAX and ref not in exact and ref not in searched:
+            continue
+        fitting = [node for node in cluster.nodes if fits(node.name, tidy(ref))] if ref in searched else []
+        try:
+            found += fitting or [exact.get(ref) or one_node(cluster, ref, field, UsageError)]
+        except UsageError as mistake:
+            if not lenient:
+                raise
+            mistakes.append(mistake)
+    return found, mistakes
 
 
-def nodes_in(cluster: Cluster, zones: Sequence[str], field: str) -> list[Node]:
-    """Return the nodes of these zones. Raises UsageError if there is none, or if a zone is only misspelled."""
+def nodes_in(cluster: Cluster, zones: Sequence[str], field: str) -> tuple[list[Node], list[UsageError]]:
+    """Return the nodes of these zones, and the first zones without one as mistakes. Raises one if no node is left."""
     known = sorted({node.zone for node in cluster.nodes} - {""})
-    unknown, spellings = [zone for zone in zones if zone not in known], {*map(spelled, known)}
     found = [node for node in cluster.nodes if node.zone and node.zone in zones]
-    if wrong := [zone for zone in unknown if not found or spelled(zone) in spellings]:
-        raise UsageError(
-            f"no node of cluster {cluster.name} is in zone {wrong[0]!r}",
+    mistakes = [
+        UsageError(
+            f"no node of cluster {cluster.name} is in zone {zone!r}",
             field=field,
-            value=wrong[0],
-            remedy=f"{did_you_mean(wrong[0], known)}its zones are {some(known)}"
-            if known
-            else "its nodes have no zones",
+            value=zone,
+            remedy=f"{did_you_mean(zone, known)}its zones are {some(known)}" if known else "its nodes have no zones",
         )
-    return found
+        for zone in sorted({*zones} - {*known})[:_MISTAKES_MAX]
+    ]
+    if mistakes and not found:
+        raise mistakes[0]
+    return found, mistakes
 
 
 def _numbered(names: Sequence[str], number: int) -> list[str]:

@@ -24,6 +24,7 @@ from shardlift.model import (
     TaskKind,
     ZoneChange,
 )
+from shardlift.model.finding import NAMES_KNOWN
 from shardlift.model.requests import Intent, MigrateRequest, Move, ReplaceRequest, RestartRequest
 from shardlift.model.values import listed, spelled
 from shardlift.model.values.names import did_you_mean
@@ -170,7 +171,7 @@ def _replacement(cluster: Cluster, request: ReplaceRequest, spare_hosts: Mapping
 
 def _restart(cluster: Cluster, request: RestartRequest) -> Intent:
     """Restart nodes one by one. They keep their data, and only single copies leave them. Raises UsageError."""
-    names = _matching(cluster, request.by, request.value)
+    names, mistakes = _matching(cluster, request.by, request.value)
     if not names:
         raise UsageError(
             f"no node of cluster {cluster.name} matches {request.by} {request.value!r}",
@@ -180,7 +181,13 @@ def _restart(cluster: Cluster, request: RestartRequest) -> Intent:
             if request.by == "role"
             else "name nodes or zones, joined by commas",
         )
-    return Intent(kind=TaskKind.REBOOTING, strategy=Strategy.IN_PLACE, chosen=names, policy=request.policy)
+    skipped = tuple(
+        Finding(
+            NAMES_KNOWN, Severity.WARN, str(one.value), f"{one.message}, so the restart skips it", "", one.remedy or ""
+        )
+        for one in mistakes
+    )
+    return Intent(TaskKind.REBOOTING, Strategy.IN_PLACE, chosen=names, skipped=skipped, policy=request.policy)
 
 
 def one_image(cluster: Cluster, chosen: Iterable[str]) -> str:
@@ -209,13 +216,12 @@ def of_type(cluster: Cluster, inst_type: str, field: str) -> tuple[Node, ...]:
     return tuple(node for node in cluster.nodes if node.instance_type == inst_type)
 
 
-def _matching(cluster: Cluster, by: str, value: str) -> frozenset[str]:
+def _matching(cluster: Cluster, by: str, value: str) -> tuple[frozenset[str], list[UsageError]]:
     words = sorted({part.strip() for part in value.split(",") if part.strip()})
     if by == "role":
-        nodes = [node for word in words for node in of_type(cluster, spelled(word), "value")]
-    else:
-        nodes = (named_nodes if by == "node" else nodes_in)(cluster, words, "value")
-    return frozenset(node.name for node in nodes)
+        return frozenset(node.name for word in words for node in of_type(cluster, spelled(word), "value")), []
+    nodes, mistakes = (named_nodes if by == "node" else nodes_in)(cluster, words, "value")
+    return frozenset(node.name for node in nodes), mistakes
 
 
 def _migrate_type(request: MigrateRequest, target: Sequence[str]) -> str:

@@ -49,6 +49,8 @@ class NodeWork:
                 _log.warning("new_zone", cluster=cluster.name, zone=new.subject, reason=new.reason, remedy=new.remedy)
             require_free(cluster)  # before the nodes are chosen: a running task moves them
         intent = moves.intent_of(cluster, request, self._spare_hosts(cluster))
+        for one in intent.skipped:
+            _log.warning("unknown_name", cluster=cluster.name, reason=one.reason, remedy=one.remedy)
         require_free(cluster)  # before the image is chosen: a running task changes it
         await self._require_possible(cluster, intent)
         task = await self._admission.admit(cluster, self._image_of(cluster, intent), intent, patience=patience)
@@ -64,7 +66,7 @@ class NodeWork:
         intent = moves.intent_of(cluster, request, self._spare_hosts(cluster))
         await self._require_possible(cluster, intent)
         report = await check_intent(self._backend, self._clock, cluster, self._image_of(cluster, intent), intent)
-        return replace(report, findings=(*new_zones, *report.findings))
+        return replace(report, findings=(*new_zones, *intent.skipped, *report.findings))
 
     def _spare_hosts(self, cluster: Cluster) -> Mapping[str, str] | None:
         """Return the spare hosts of the cluster. None if Shardlift gives its nodes another zone where they are."""

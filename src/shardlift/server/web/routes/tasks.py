@@ -96,9 +96,7 @@ async def _next_links(visit: Visitor, standing: Standing) -> list[Button]:
     buttons = [Button("Download the report", f"/tasks/{task.id}/report")]
     hop = path.number_of(task.id) if path is not None else None
     if path is not None and hop is not None and hop < path.begun:
-        buttons.append(
-            Button(f"Open step {hop + 1} of {len(path.hops)}", f"/tasks/{path.hops[hop].task_id}", main=True)
-        )
+        buttons.append(Button(f"Open hop {hop + 1} of {len(path.hops)}", f"/tasks/{path.hops[hop].task_id}", main=True))
     elif standing.phase is Phase.DONE and standing.trouble is not None:
         buttons.append(Button("See what is wrong", f"/clusters/{task.cluster_id}", main=True))
     elif (

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
+from shardlift.access.audit import actor
 from shardlift.model import Cluster
 from shardlift.store.audit import AuditRow
 from shardlift.summary.activity import door_of, key_named, outcome_of, request_of
-from shardlift.summary.summaries import actor
 
 
 @dataclass(frozen=True, slots=True)
