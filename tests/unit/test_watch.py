@@ -7,6 +7,7 @@ import os
 import pty
 import re
 import select
+import signal
 import termios
 import time
 from dataclasses import replace
@@ -32,7 +33,7 @@ from shardlift.text.logs import configure_logs, only_warnings
 from shardlift.watching.monitor import Reading
 from tests.support.clusters.observations import member
 from tests.support.clusters.samples import IMAGE, START, a_task, document, make_cluster, make_image, make_task
-from tests.support.terminal import logged
+from tests.support.terminal import logged, screens
 from tests.unit.test_cli_output import ATTACK, harmless
 
 STEPS = len(SubStep)
@@ -119,6 +120,23 @@ def test_a_command_is_never_cut_and_a_remark_does_not_break_into_the_view(capsys
     assert err.count(long) == 1
     assert "\r" + "\x1b[2K\x1b[1A" * 3 + "\x1b[2Ka remark\n" in err, "the four lines of the view go first"
     assert "a question" in err
+
+
+def test_after_ctrl_z_the_view_erases_no_line_of_the_shell(capfd, monkeypatch) -> None:
+    for name, value in {"FORCE_COLOR": "1", "COLUMNS": "80", "LINES": "24", "TERM": "xterm"}.items():
+        monkeypatch.setenv(name, value)
+    usual = signal.signal(signal.SIGTSTP, lambda *_: os.write(2, b"Stopped\n$ fg\n"))
+    try:
+        with Screen(lambda sheet: sheet.text("one").text("two").text("three")) as screen:
+            for go_on in (screen.refresh, lambda: say("a remark"), lambda: None):
+                screen.refresh()
+                signal.raise_signal(signal.SIGTSTP)
+                go_on()
+    finally:
+        signal.signal(signal.SIGTSTP, usual)
+    err = capfd.readouterr().err
+    assert (screens(err.encode())[-1].count("three\nStopped\n$ fg"), "a remark" in err) == (3, True)
+    assert "\x1b[?25h" in err.partition("one")[0], "the cursor stays, also after kill -9"
 
 
 def test_a_large_task_gets_no_summary_at_each_change_but_at_once_if_it_needs_a_person() -> None:

@@ -66,14 +66,17 @@ class Screen:
         self._lock, self._over, self._open = threading.RLock(), threading.Event(), ExitStack()
         self._shown: list[Text] = []
         self._above: set[str] = set()
+        self._suspended = self._lost = False
 
     def __enter__(self) -> Self:
         # Without a server, the main thread does the work of the task.
         ticker = threading.Thread(target=self._tick, daemon=True)
         with ExitStack() as stack:
-            stack.enter_context(before_signals(self._show_cursor))
+            stack.enter_context(before_signals(self._leave, self._return))
             stack.enter_context(self._live)
-            stack.enter_context(redirect_stderr(cast("TextIO", _Above(self._console))))
+            self._console.show_cursor()  # after `kill -9`, nobody would bring it back
+            stack.callback(self._forget_if_lost)
+            stack.enter_context(redirect_stderr(cast("TextIO", _Above(self._console, self._forget_if_lost))))
             ticker.start()
             stack.callback(ticker.join)
             stack.callback(self._over.set)
@@ -85,14 +88,15 @@ class Screen:
 
     def refresh(self) -> None:
         with self._lock:
-            if in_background(self._console.file):
+            if self._suspended or in_background(self._console.file):
                 return
+            self._forget_if_lost()
             sheet = Sheet(self._console)
             self._draw(sheet)
             lines = [line if line.cell_len <= sheet.width else self._moved_above(line) for line in sheet.lines]
             if len(lines) > (room := rows_of(sheet)):
                 lines[room - 1 :] = lines[-1:]  # the last line may be a question
-            if lines != self._shown:
+            if lines != self._shown and not self._lost:
                 self._shown = sheet.lines = lines
                 self._live.update(sheet, refresh=True)
 
@@ -108,15 +112,27 @@ class Screen:
             while not self._over.wait(_TICK_S):
                 self.refresh()
 
-    def _show_cursor(self) -> None:
-        os.write(self._console.file.fileno(), b"\x1b[?25h\n")  # not through Rich, whose lock may be taken
+    def _leave(self) -> None:
+        self._suspended = self._lost = True
+        os.write(self._console.file.fileno(), b"\n")  # not through Rich, whose lock may be taken
+
+    def _return(self) -> None:
+        self._suspended = False
+
+    def _forget_if_lost(self) -> None:
+        """After Ctrl-Z, the shell's lines stand where the view was. Rich would erase them."""
+        with self._lock:
+            if self._lost:
+                self._lost, self._shown = False, []
+                with self._console.capture():
+                    self._live.update("", refresh=True)
 
 
 class _Above(io.TextIOBase):
     """Stands for stderr while a view redraws. Each whole line goes above the view."""
 
-    def __init__(self, console: Console) -> None:
-        self._console = console
+    def __init__(self, console: Console, before: Callable[[], None]) -> None:
+        self._console, self._before = console, before
         self._rest = ""
 
     @property
@@ -129,12 +145,13 @@ class _Above(io.TextIOBase):
     def write(self, text: str) -> int:
         lines, end, self._rest = (self._rest + text).rpartition("\n")
         if end:
+            self._before()
             self._console.print(Text.from_ansi(lines), soft_wrap=True)
         return len(text)
 
 
 @contextmanager
-def before_signals(restore: Callable[[], None]) -> Iterator[None]:
+def before_signals(restore: Callable[[], None], resumed: Callable[[], None] = lambda: None) -> Iterator[None]:
     """Restore the terminal before a signal ends or suspends the process. The signal then acts as it would have."""
     in_main = threading.current_thread() is threading.main_thread()  # only there can signals have handlers
     known = {number: signal.getsignal(number) for number in _SIGNALS if in_main}
@@ -146,6 +163,7 @@ def before_signals(restore: Callable[[], None]) -> Iterator[None]:
         signal.signal(number, before[signal.Signals(number)])
         signal.raise_signal(number)
         signal.signal(number, handle)  # it continues after Ctrl-Z
+        resumed()
 
     try:
         for number in before:
