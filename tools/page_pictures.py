@@ -8,6 +8,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
+import re
 import sys
 import tempfile
 from pathlib import Path
@@ -22,6 +23,7 @@ from tests.support.terminal import terminal
 from shardlift.demo.run import QUICK_BOOT
 from shardlift.demo.server import serving
 from shardlift.demo.stage import DemoOptions, staged, under_load
+from shardlift.model import Cluster
 from shardlift.text.logs import configure_logs, only_warnings
 
 _README = Path(__file__).parents[1] / "README.md"
@@ -40,12 +42,14 @@ def see(page: Page, words: str) -> None:
     expect(page.locator("h1")).to_contain_text(words, timeout=_PATIENCE_MS)
 
 
-def show_check(url: str) -> None:
-    with tempfile.TemporaryDirectory() as home, terminal(["check", url], Path(home)) as person:
+def show_check(cluster: Cluster) -> None:
+    """The engine knows a local cluster by its id. README gets the name instead, with which the verdict fits a line."""
+    with tempfile.TemporaryDirectory() as home, terminal(["check", cluster.nodes[0].url], Path(home)) as person:
         if person.end():
             raise SystemExit(f"the check has failed:\n{person.screen}")
+    shown = re.sub(r"\A(.*[^.\n])\n +", r"\1 ", person.screen.replace(cluster.id, cluster.name))
     before, fence, rest = _README.read_text("utf-8").partition("```text\n")
-    _README.write_text(f"{before}{fence}{person.screen}\n{rest[rest.index('```') :]}", "utf-8")
+    _README.write_text(f"{before}{fence}{shown}\n{rest[rest.index('```') :]}", "utf-8")
 
 
 def take(site: Site, folder: Path) -> None:
@@ -75,7 +79,7 @@ async def run(folder: Path) -> None:
 
     async with staged(DemoOptions(documents=8000), say) as stage, serving(stage.settings.home) as url:
         site = Site(stage.settings.home, urlsplit(url).port or 0)
-        await asyncio.to_thread(show_check, stage.urls[0])
+        await asyncio.to_thread(show_check, stage.cluster)
         await under_load(stage, lambda: asyncio.to_thread(take, site, folder), say)
 
 

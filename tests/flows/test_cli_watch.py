@@ -80,7 +80,7 @@ def test_ctrl_c_and_kill_leave_the_task_resumable(fast_home: Path, shardlift: Ca
     task = task_of(shardlift)
     assert task["status"] == "RUNNING"
     watch = f"shardlift task watch {task['task_id']}"
-    assert f"`{watch}` continues the work" in err
+    assert f"To continue, run `{watch}`" in err
     assert "it leaves no node stopped" in err
     assert [steps_of(task, order) for order in (6, 11)] == [["SUCCESS", "WAITING", "WAITING"]] * 2
 

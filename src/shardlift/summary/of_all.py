@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from shardlift.model import Health
 from shardlift.summary.data import State
 from shardlift.summary.standing import Standing
-from shardlift.summary.wording import count
 
 
 def headline(standings: Sequence[Standing], *, may_act: bool) -> str:
@@ -24,7 +23,7 @@ def headline(standings: Sequence[Standing], *, may_act: bool) -> str:
     )
     for kinds in (urgent, calm):
         if parts := [(number, one if number == 1 else many) for number, one, many in kinds if number]:
-            first = f"{parts[0][0]} of {count(total, 'cluster')} {parts[0][1]}"
+            first = f"{f'{parts[0][0]} of {total} clusters' if total > 1 else 'Your cluster'} {parts[0][1]}"
             return ", and ".join((first, *(f"{number} {words}" for number, words in parts[1:])))
     if total <= 1:
         return "Your cluster needs nothing" if total else "Shardlift knows no cluster yet"

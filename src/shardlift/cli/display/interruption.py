@@ -44,7 +44,7 @@ def what_is_left(session: Session, cluster_id: str | None, command: str, end: st
             down = f"{some(names)} may be down, and " if names else "it leaves no node stopped, but "
     return (
         f"the work has stopped: {down}the cluster settings stay changed."
-        f" `{command}` continues the work. `{end}` ends it and restores the settings"
+        f" To continue, run `{command}`. To end it and restore the settings, run `{end}`"
     )
 
 

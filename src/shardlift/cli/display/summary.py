@@ -30,7 +30,7 @@ def add_next_steps(sheet: Sheet, summary: Document | None, task: Document, *, bu
         commands = list(filter(None, (step["command"], *(one["command"] for one in step["actions"]))))
         sheet.text(step["title"] + ("" if step["text"] else ":" if commands else "."), lead=lead)
         if step["text"]:
-            sheet.text(step["text"], indent=len(lead))
+            sheet.text(step["text"], indent=len(lead) or 2)
         for line in commands:
             sheet.command(by_name(line, task), indent=len(lead) + 2)
     for action in summary["actions"]:

@@ -70,7 +70,7 @@ def _too_many(rule_input: RuleInput, whom: str, evidence: str) -> Finding:
     smaller = ", or use smaller batches" if rule_input.budget > 1 else ""
     return blocks(
         whom,
-        reason=f"more than {rule_input.budget} nodes would be away at once",
+        reason=f"more than {counted(rule_input.budget, 'node')} would be away at once",
         evidence=evidence,
         remedy=f"start the nodes that are away until GET _cat/nodes lists them{smaller}; then try again",
     )

@@ -196,8 +196,8 @@ def one_image(cluster: Cluster, chosen: Iterable[str]) -> str:
     images = sorted({node.image_id for node in cluster.nodes if node.name in names})
     if len(images) > 1:
         raise RefusedError(
-            f"the nodes of cluster {cluster.name} run {len(images)} different images: {', '.join(images)}",
-            remedy="finish the earlier upgrade first: `shardlift upgrade` upgrades the nodes that are left",
+            f"the nodes of cluster {cluster.name} run {len(images)} different images",
+            remedy=f"finish the earlier upgrade first; see `{command('shardlift status {}', cluster.name)}`",
         )
     return images[0]
 
