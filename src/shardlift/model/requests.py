@@ -15,6 +15,7 @@ from shardlift.model import (
     TaskKind,
     ZoneChange,
 )
+from shardlift.model.finding import Finding
 
 T = TypeVar("T")
 
@@ -160,6 +161,7 @@ class Intent:
     requested change of zones. `rehearse`: the same as in UpgradeRequest. `hosts`: the new host of each node that moves.
     `snapshot_first`: a check counts on a snapshot that Shardlift would take. `node_s`: how long a node was away in the
     cluster's last task; None if unknown.
+    `skipped`: warnings of names in the request that match no node.
     """
 
     kind: TaskKind
@@ -178,6 +180,7 @@ class Intent:
     rehearse: bool | None = None
     snapshot_first: bool = False
     node_s: float | None = None
+    skipped: tuple[Finding, ...] = ()
 
     @property
     def installs(self) -> bool:

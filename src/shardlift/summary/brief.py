@@ -38,7 +38,7 @@ def _work(one: Standing, may_act: bool) -> tuple[str, str]:
     if one.is_idle:
         return "", _idle(one)
     if path is not None and one.phase in {Phase.PATH_WAITS, Phase.PATH_BLOCKED}:
-        step = f"step {path.begun} of {len(path.hops)} is done" if path.begun else "no node has changed"
+        step = f"hop {path.begun} of {len(path.hops)} is done" if path.begun else "no node has changed"
         if one.phase is Phase.PATH_BLOCKED:
             why = "indices are too old" if too_old(one) else "something must be fixed"
             why = "must be finalized" if path.begun and one.cluster.kept is not None else why

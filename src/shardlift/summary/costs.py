@@ -45,7 +45,7 @@ def costs(
 
 def _downtime(cluster: Cluster, reports: Sequence[CheckReport], node_s: float | None) -> Fact:
     """Return for how long clients get no answer."""
-    time, each = downtime_words(node_s), " in each step" if len(reports) > 1 else ""
+    time, each = downtime_words(node_s), " in each hop" if len(reports) > 1 else ""
     why = "Clients get no answer"
     if not cluster.driver or kind_of(cluster.driver).by_hand:
         why += "; longer if the work by hand is slow"

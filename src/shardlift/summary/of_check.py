@@ -72,13 +72,13 @@ def upgrade_verdict(
 def _between_hops(cluster: Cluster, hops: Sequence[CheckReport]) -> str:
     if len(hops) == 1 or hops[0].way_back is not WayBack.ROLLBACK:
         return ""
-    return message(f"After each step, it waits until you run `{command('shardlift task finalize {}', cluster.name)}`")
+    return message(f"After each hop, it waits until you run `{command('shardlift task finalize {}', cluster.name)}`")
 
 
 def upgrade_wish(goal: Image, hops: int = 1, *, downtime: bool = False) -> str:
     """Return the words that continue "books can ..."."""
-    steps = f" in {hops} steps" if hops > 1 else ""
-    return f"go to {release(goal.engine, goal.version)}{steps}{' with a downtime' if downtime else ''}"
+    several = f" in {hops} hops" if hops > 1 else ""
+    return f"go to {release(goal.engine, goal.version)}{several}{' with a downtime' if downtime else ''}"
 
 
 def move_verdict(cluster: Cluster, request: Move, report: CheckReport, now: datetime, needs: Sequence[Fact]) -> Summary:

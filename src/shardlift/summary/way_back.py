@@ -26,7 +26,7 @@ def way_back(cluster: Cluster, hops: Sequence[CheckReport], now: datetime, *, sn
 
 
 def _first(cluster: Cluster, hops: Sequence[CheckReport]) -> Fact | None:
-    check, each = hops[0], " of each step" if len(hops) > 1 else ""
+    check, each = hops[0], " of each hop" if len(hops) > 1 else ""
     if check.needs_downtime:
         return Fact(_WAY_BACK, "Perhaps a rollback", "A check with a downtime says whether it is possible")
     if check.way_back is WayBack.ROLLBACK:

@@ -140,6 +140,7 @@ class _Tally:
             rebuilt_bytes=self.rebuilt_bytes,
             waiting=self.waiting,
             alone=self.alone,
+            canary=node.canary,
         )
 
 

@@ -24,6 +24,7 @@ from shardlift.model import (
     TaskKind,
     ZoneChange,
 )
+from shardlift.model.finding import NAMES_KNOWN
 from shardlift.model.requests import Intent, MigrateRequest, Move, ReplaceRequest, RestartRequest
 from shardlift.model.values import listed, spelled
 from shardlift.model.values.names import did_you_mean
@@ -175,7 +176,7 @@ def _replacement(cluster: Cluster, request: ReplaceRequest, spare_hosts: Mapping
 def _restart(cluster: Cluster, request: RestartRequest) -> Intent:
     """Restart nodes one by one. They keep their data, and only single copies leave them. Raises UsageError."""
     require_fitting(request.policy)
-    names = _matching(cluster, request.by, request.value)
+    names, mistakes = _matching(cluster, request.by, request.value)
     if not names:
         raise UsageError(
             f"no node of cluster {cluster.name} matches {request.by} {request.value!r}",
@@ -192,7 +193,13 @@ def _restart(cluster: Cluster, request: RestartRequest) -> Intent:
             value=request.value,
             remedy="choose no nodes, or leave out --downtime",
         )
-    return Intent(kind=TaskKind.REBOOTING, strategy=Strategy.IN_PLACE, chosen=names, policy=request.policy)
+    skipped = tuple(
+        Finding(
+            NAMES_KNOWN, Severity.WARN, str(one.value), f"{one.message}, so the restart skips it", "", one.remedy or ""
+        )
+        for one in mistakes
+    )
+    return Intent(TaskKind.REBOOTING, Strategy.IN_PLACE, chosen=names, skipped=skipped, policy=request.policy)
 
 
 def one_image(cluster: Cluster, chosen: Iterable[str]) -> str:
@@ -201,8 +208,8 @@ def one_image(cluster: Cluster, chosen: Iterable[str]) -> str:
     images = sorted({node.image_id for node in cluster.nodes if node.name in names})
     if len(images) > 1:
         raise RefusedError(
-            f"the nodes of cluster {cluster.name} run {len(images)} different images: {', '.join(images)}",
-            remedy="finish the earlier upgrade first: `shardlift upgrade` upgrades the nodes that are left",
+            f"the nodes of cluster {cluster.name} run {len(images)} different images",
+            remedy=f"finish the earlier upgrade first; see `{command('shardlift status {}', cluster.name)}`",
         )
     return images[0]
 
@@ -221,13 +228,12 @@ def of_type(cluster: Cluster, inst_type: str, field: str) -> tuple[Node, ...]:
     return tuple(node for node in cluster.nodes if node.instance_type == inst_type)
 
 
-def _matching(cluster: Cluster, by: str, value: str) -> frozenset[str]:
+def _matching(cluster: Cluster, by: str, value: str) -> tuple[frozenset[str], list[UsageError]]:
     words = sorted({part.strip() for part in value.split(",") if part.strip()})
     if by == "role":
-        nodes = [node for word in words for node in of_type(cluster, spelled(word), "value")]
-    else:
-        nodes = (named_nodes if by == "node" else nodes_in)(cluster, words, "value")
-    return frozenset(node.name for node in nodes)
+        return frozenset(node.name for word in words for node in of_type(cluster, spelled(word), "value")), []
+    nodes, mistakes = (named_nodes if by == "node" else nodes_in)(cluster, words, "value")
+    return frozenset(node.name for node in nodes), mistakes
 
 
 def _migrate_type(request: MigrateRequest, target: Sequence[str]) -> str:
