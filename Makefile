@@ -40,7 +40,7 @@ demo: $(STAMP) ## upgrade a real three-node cluster under load, and prove that n
 
 test: $(STAMP) ## what each change must pass: about ten minutes on two cores
 	@$(PROGRAMS) git openssl postgresql ssh
-	@echo "== test: rules, whole simulated upgrades, and one of three real nodes; the first run fetches the engines"
+	@echo "== test: rules, whole simulated upgrades, and the rollback of a real node; the first run fetches the engines"
 	@$(PYTEST) tests/real tests/unit tests/flows --ignore tests/real/hosts --ignore tests/real/page --postgresql -n $$(($(CORES) + 1)) --dist worksteal --durations 30 $(ARGS)
 
 test-unit: $(STAMP) ## the quick tests: rules, plans, formats, the database; no processes

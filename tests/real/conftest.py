@@ -11,9 +11,9 @@ from tests.real.site import browser, context, site
 
 __all__ = ["browser", "context", "quick_boots", "site"]
 
-_LONGEST = Path(__file__).parent / "test_upgrade.py"
+_LONGEST = Path(__file__).parent / "test_rollback.py"
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Begin with the upgrade of real nodes. It mostly waits for them, and other tests run meanwhile."""
+    """Begin with the rollback of a real node. It mostly waits for that, and other tests run meanwhile."""
     items.sort(key=lambda item: item.path != _LONGEST)
