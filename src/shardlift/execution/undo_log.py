@@ -348,6 +348,8 @@ class UndoLog:
             return f"another client changed {change.key}; it stays at {now!r}"
         if now == change.before:
             return ""
+        if now is None and change.layer == "transient":
+            return f"the transient setting {change.key} is gone: all nodes have stopped, or another client removed it"
         if now not in _our_values(change):
             return f"another client changed {change.key} from {change.ours!r} to {now!r}; it stays so"
         await self._put_back(change, change.before)

@@ -83,8 +83,7 @@ class WayBackInvariants(Invariants):
         self.planned(self.plan)
         self._pids = {node.pid for node in self.world.nodes.values() if node.pid}
         self._first_stop, self._returned, self._started = True, False, set()
-        if self.wish is not Wish.RESTART:
-            self.target = str((self._scenario.target if self.wish is Wish.UPGRADE else OLD).version)
+        self.target = str((OLD if self.plan.image_id == OLD.id else self._scenario.target).version)
         if self.wish not in self.asked and not self.plan.automatic:
             self.violated(f"a {self.wish} begins, but nobody has asked for it")
         if self.wish is Wish.ROLLBACK:
