@@ -324,14 +324,18 @@ async def test_another_engine_gets_the_settings_and_nothing_that_only_the_old_on
     await host.driver.prepare(host.source)
     await host.create()
     config = host.root / "config"
-    (config / "elasticsearch.keystore").touch()
+    (config / "elasticsearch.keystore").write_text("secret")
     (config / "elasticsearch.keystore").chmod(0o644)
+    before = {name: text for name, text in host.tree().items() if name.startswith("config/")}
     await host.driver.backup(host.node, key=KEY)
     restored = await host.driver.restore(host.node, host.target, key=KEY)
     left = {path.name for path in config.rglob("[a-z]*") if path.is_file()}
     assert left == {"jvm.options", "log4j2.properties", "new.conf", "opensearch.yml"}
     assert 'node.name: "n1"' in (config / "opensearch.yml").read_text()
     assert ["keystore" in note for note in restored.translated] == [True, False]
+    await host.driver.backup(host.node, key="rejection")
+    await host.driver.take_back(host.node, host.source, key="rejection", upgrade=KEY)
+    assert {name: text for name, text in host.tree().items() if name.startswith("config/")} == before
 
 
 async def _create(host: FakeHost) -> None:
