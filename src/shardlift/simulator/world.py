@@ -19,7 +19,7 @@ from shardlift.simulator.parts import Copy, Due, IndexSpec, Shard, SimIndex, Sim
 from shardlift.simulator.state import ClusterState
 from shardlift.system.clock import Clock
 
-_BAD_REQUEST = 400
+_BAD_REQUEST, _NO_MASTER = 400, 503
 _KNOWN = ("cluster.routing.", "cluster.max_shards_per_node", "indices.recovery.", "search.", "action.")
 _FULL = 0.97
 
@@ -99,7 +99,7 @@ class World(ClusterState):
 
     def write(self) -> None:
         """Write one document to each shard. A write counts as acknowledged once every in-sync copy has it."""
-        blocked = self.elected is None and not self.quorum_without(())  # through an election, a write only waits
+        blocked = self._blocked()
         for group, shard in self.shards.items():
             if not self.indices[group[0]].writable:
                 continue
@@ -116,6 +116,10 @@ class World(ClusterState):
             self.nodes[primary.node or ""].writes += 1
             shard.acknowledged = max(shard.acknowledged + 1, primary.documents)  # a new write hides no lost one
             shard.in_sync = {copy.aid for copy in holders}
+
+    def _blocked(self) -> bool:
+        """Whether no master can be elected. Through an election, a request only waits."""
+        return self.elected is None and not self.quorum_without(())
 
     def _writes_until(self, until_s: float) -> None:
         while self.write_every_s and self.next_write_s <= until_s:
@@ -141,8 +145,10 @@ class World(ClusterState):
         self.changed()
 
     def create_index(self, spec: IndexSpec) -> None:
-        """As `PUT {index}`. Raises EngineError with status 400."""
+        """As `PUT {index}`. Raises EngineError with status 400, or 503 without a master."""
         self.advance()
+        if self._blocked():
+            raise EngineError(f"PUT /{spec.name}: no elected master", status=_NO_MASTER)
         self._check_balance(spec.name, spec.replicas, spec.settings.get("index.auto_expand_replicas", "false"))
         eldest = min((node for node in self.nodes.values() if node.up), key=lambda node: node.release)
         engine, oldest = eldest.engine, eldest.version

@@ -17,7 +17,7 @@ from shardlift.trials.time import VirtualClock
 
 _MIB = 2**20
 _EXCLUDE_ID = "cluster.routing.allocation.exclude._id"
-_PIN = "index.routing.allocation.require._name"
+PIN = "index.routing.allocation.require._name"
 _SINGLE_EVERY_S = 4.0
 
 
@@ -195,10 +195,10 @@ async def _single_copies_begin(stage: Stage, fault: Fault) -> None:
 
 async def _index_pinned(stage: Stage, fault: Fault) -> None:
     """As a shrink does first. The index stays green, but most of its copies would not return after a stop."""
-    stage.world.put_index_setting(fault.where, _PIN, fault.value)
+    stage.world.put_index_setting(fault.where, PIN, fault.value)
     await stage.clock.sleep(fault.for_s)
     stage.invariants.note(f"{fault.where} is pinned no longer")
-    stage.world.put_index_setting(fault.where, _PIN, None)
+    stage.world.put_index_setting(fault.where, PIN, None)
 
 
 async def _index_deleted(stage: Stage, fault: Fault) -> None:

@@ -16,6 +16,7 @@ FIRST_SEED = 2_000_000
 
 # Four of nineteen seeds. They are not drawn, so that all others keep their scenarios.
 _NINETEEN, _OURS = 19, frozenset({4, 8, 12, 16})
+_SEVEN, _WITH_POLICY = 7, 5
 _MIB = 2**20
 # After an upgrade within a major version, old and new nodes form a cluster without complaint.
 _TARGETS = (TARGET, sim_image("2.19.5"))
@@ -150,6 +151,8 @@ def draw_way_back(seed: int) -> WayBackScenario:
     tasks = [Wish.UPGRADE] * rejects + [one for one in wishes if one is not Wish.FINALIZE]
     tasks += [Wish.ROLLBACK] if broken or Wish.ROLLBACK in wishes else [first]
     mishaps = () if calm else tuple(one for kind in kinds for one in _mishaps(dice, kind, tasks, names))
+    if not calm and seed % _SEVEN == _WITH_POLICY:
+        mishaps += (_policy_acts(seed, tasks, names),)
     return WayBackScenario(
         seed=seed,
         nodes=nodes,
@@ -172,6 +175,15 @@ def draw_way_back(seed: int) -> WayBackScenario:
 def crashes(*tasks: Wish) -> tuple[Mishap, ...]:
     """Return a crash after each sub-step of these tasks."""
     return tuple(Mishap(f"{task} {step}", 0, 0, Fault(0.0, "killed")) for task in tasks for step in SubStep)
+
+
+def _policy_acts(seed: int, tasks: list[Wish], names: list[str]) -> Mishap:
+    """Return what a policy does with indices. It has other dice, so that the rest of the scenario stays the same."""
+    dice = random.Random(seed ^ 0x1DE5)  # noqa: S311  (repeatable on purpose)
+    kinds = ("an index every second", "logs"), ("indices without replicas", "single"), ("index pinned", "index-0")
+    kind, where = dice.choice(kinds)
+    fault = Fault(0.0, kind, where, dice.choice(names) if kind == "index pinned" else "", dice.uniform(5, 25))
+    return Mishap(f"{dice.choice(tasks)} {dice.choice((0, 1, 4, 11))}", 0, 0, fault)
 
 
 def _mishaps(dice: random.Random, kind: str, tasks: list[Wish], names: list[str]) -> tuple[Mishap, ...]:

@@ -16,7 +16,7 @@ from shardlift.simulator.backend import SimBackend
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import HookStore
 from shardlift.trials.cluster import OLD
-from shardlift.trials.faults import cause
+from shardlift.trials.faults import PIN, cause
 from shardlift.trials.interceptors import TrialInterceptor
 from shardlift.trials.mishaps import MishapTrial
 from shardlift.trials.process import Process
@@ -31,7 +31,9 @@ _TRIES_MAX = 12
 _LIMITS = {"safety_timeout_s": 60, "boot_timeout_s": 90, "rejoin_timeout_s": 90}
 # How long hosts work. Others can interfere only while time passes.
 _HOST_S = {"host.keep release": 2.0, "host.keep data": 1.0, "host.switch": 12.0, "host.return": 12.0}
-_OF_CLIENTS = frozenset({"setting changed", "exclusion removed", "index created", "index deleted", "snapshot"})
+_OF_CLIENTS = frozenset(
+    {"setting changed", "exclusion removed", "index created", "index deleted", "index pinned", "snapshot"}
+)
 _USES = (
     Fault(0.0, "index created", "fresh", "0"),
     Fault(0.0, "index deleted", "index-1"),
@@ -209,6 +211,8 @@ class WayBackTrial(MishapTrial):
         for node in self.world.nodes.values():
             for kept in node.kept.values():
                 kept.damaged = False
+        for index in [one for one in self.world.indices.values() if PIN in one.settings]:  # a rollback brings it back
+            self.world.put_index_setting(index.name, PIN, None)
         self.invariants.note("a person repairs the hosts")
         if start and any(node.pid is None for node in self.world.nodes.values()):
             await cause(self, Fault(0.0, "a person starts"))
