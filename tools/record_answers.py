@@ -2,7 +2,7 @@
 
 Run it as root after a request in `engine/` or a scene in `tests/answers/` has changed. Each release takes some minutes:
 
-    PYTHONPATH=. .venv/bin/python tools/record_answers.py [opensearch:2.19.4 ...]
+    PYTHONPATH=. .venv/bin/python tools/record_answers.py [opensearch:2.19.4 ...] [SCENE ...]
 """
 
 from __future__ import annotations
@@ -13,24 +13,25 @@ import sys
 
 from tests.answers.nodes import PLAIN, SECURED, running
 from tests.answers.recording import save
-from tests.answers.scenes import play_all
+from tests.answers.scenes import SCENES, play_all
 
 
-async def record(reference: str) -> None:
+async def record(reference: str, names: list[str]) -> None:
     async with running(reference) as cluster:
-        scenes = await play_all(cluster)
-    save(cluster.facts, scenes)
+        scenes = await play_all(cluster, names or SCENES)
+    save(cluster.facts, scenes, whole=not names)
     print(f"{reference}: {sum(map(len, scenes.values()))} answers")
 
 
-def main(references: list[str]) -> int:
+def main(words: list[str]) -> int:
+    names, references = [one for one in words if one in SCENES], [one for one in words if one not in SCENES]
     known = (*SECURED, *PLAIN)
     if unknown := sorted(set(references) - set(known)):
-        print(f"{unknown[0]} is not recorded; give some of {', '.join(known)}", file=sys.stderr)
+        print(f"{unknown[0]} is not recorded; give scenes, or some of {', '.join(known)}", file=sys.stderr)
         return 2
     os.environ.setdefault("SHARDLIFT_JVM_OPTIONS", "-XX:TieredStopAtLevel=1 -XX:-AlwaysPreTouch")
     for reference in references or known:
-        asyncio.run(record(reference))
+        asyncio.run(record(reference, names))
     return 0
 
 

@@ -8,9 +8,9 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 
-from shardlift.engine.roles import role_of
+from shardlift.engine.roles import role_of, way_back_role
 from shardlift.model import EngineKind
-from tests.answers.recording import ADMIN, READER, UPGRADER, Facts
+from tests.answers.recording import ADMIN, READER, RESTORER, UPGRADER, Facts
 from tests.answers.stage import Running
 from tests.engine import secured
 from tests.engine.cluster import RealCluster, real_cluster
@@ -19,7 +19,8 @@ from tests.engine.reindex_module import add_reindex
 SECURED = ("opensearch:2.19.4", "opensearch:3.4.0", "elasticsearch:7.17.29", "elasticsearch:8.19.21")
 PLAIN = ("opensearch:1.3.20", "elasticsearch:6.8.23", "elasticsearch:9.2.4")
 _WITH_REINDEX = ("opensearch:2.19.4", "elasticsearch:7.17.29")
-_LOGINS = {ADMIN: secured.ADMIN, READER: secured.LOGIN, UPGRADER: ("upgrader", "Another-horse-5")}
+_OWN = {UPGRADER: ("upgrader", "Another-horse-5"), RESTORER: ("restorer", "A-third-horse-2")}
+_LOGINS = {ADMIN: secured.ADMIN, READER: secured.LOGIN, **_OWN}
 # Without tombstones, the files of a deleted index are a dangling index.
 _SETTINGS = """
 cluster.indices.tombstones.size: 0
@@ -63,7 +64,7 @@ async def _plain(reference: str) -> AsyncIterator[Running]:
 @asynccontextmanager
 async def _secured(reference: str) -> AsyncIterator[Running]:
     kind, reindex = EngineKind(reference.partition(":")[0]), reference in _WITH_REINDEX
-    (user, password), role = _LOGINS[UPGRADER], role_of(kind, upgrades=True)
+    role = role_of(kind, upgrades=True)
 
     def before_start(node: secured.SecuredNode) -> None:
         config, engine = node.home / "config", node.home / "engine"
@@ -71,15 +72,18 @@ async def _secured(reference: str) -> AsyncIterator[Running]:
         if reindex and not (engine / "modules" / "reindex").exists():
             add_reindex(engine, reference)
         if kind is EngineKind.ELASTICSEARCH:
-            for name, line in (("users", f"{user}:{secured.bcrypt(password)}"), ("users_roles", f"{user}:{user}")):
-                (config / name).write_text(f"{(config / name).read_text()}{line}\n")
-            (config / "roles.yml").write_text(f"shardlift: {json.dumps(role_of(kind))}\n{user}: {json.dumps(role)}\n")
+            users = "".join(f"{user}:{secured.bcrypt(password)}\n" for user, password in _OWN.values())
+            for name, lines in (("users", users), ("users_roles", f"upgrades:{','.join(_OWN)}\n")):
+                (config / name).write_text(f"{(config / name).read_text()}{lines}")
+            (config / "roles.yml").write_text(f"shardlift: {json.dumps(role_of(kind))}\nupgrades: {json.dumps(role)}\n")
 
     with secured.secured_cluster(reference, count=2, before_start=before_start) as cluster:
         if kind is EngineKind.OPENSEARCH:
             api = "/_plugins/_security/api"
-            cluster.call("PUT", f"{api}/roles/{user}", role).raise_for_status()
-            login = {"password": password, "opendistro_security_roles": [user]}
-            cluster.call("PUT", f"{api}/internalusers/{user}", login).raise_for_status()
+            cluster.call("PUT", f"{api}/roles/upgrades", role).raise_for_status()
+            cluster.call("PUT", f"{api}/roles/way_back", way_back_role(kind)).raise_for_status()
+            for by, roles in ((UPGRADER, ["upgrades"]), (RESTORER, ["upgrades", "way_back"])):
+                login = {"password": _OWN[by][1], "opendistro_security_roles": roles}
+                cluster.call("PUT", f"{api}/internalusers/{by}", login).raise_for_status()
         facts = Facts(reference, "", "", secured=True, reindex=reindex, repositories="", folder=str(cluster.folder))
         yield Running(facts, {node.name: node.url for node in cluster.nodes}, _LOGINS, cluster.authority.file)

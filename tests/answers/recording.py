@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
@@ -23,7 +24,7 @@ from tests.engine.cluster import shared_images
 DATA = Path(__file__).parent.parent / "data" / "answers"
 FOLDER = "/srv/test"  # stands for the folder of the nodes
 HOW = "record again with `PYTHONPATH=. .venv/bin/python tools/record_answers.py`"
-READER, UPGRADER, ADMIN = LOGINS = "reader", "upgrader", "admin"
+READER, UPGRADER, RESTORER, ADMIN = LOGINS = "reader", "upgrader", "restorer", "admin"
 
 
 @dataclass(frozen=True)
@@ -132,17 +133,24 @@ def answer_to(reference: str, scene: str, call: Call) -> Any:
     return found[0]
 
 
-def save(facts: Facts, scenes: Mapping[str, Sequence[Exchange]]) -> None:
-    """Replace the files of this release. They do not say where its nodes were."""
+def save(facts: Facts, scenes: Mapping[str, Sequence[Exchange]], *, whole: bool = True) -> None:
+    """Replace the files of this release. They do not say where its nodes were.
+
+    Without `whole`, the other scenes stay, and these get their names for the nodes and the folder of repositories.
+    """
+    before = facts if whole else facts_of(facts.reference)
+    same = {facts.a: before.a, facts.b: before.b, facts.repositories: before.repositories}
 
     def line(value: Facts | Exchange) -> str:
         text = json.dumps(asdict(value), separators=(",", ":"))
+        text = re.sub("|".join(map(re.escape, same)), lambda found: same[found[0]], text)
         return text.replace(facts.folder, FOLDER).replace(str(shared_images()), f"{FOLDER}/images") + "\n"
 
     folder = _folder(facts.reference)
-    shutil.rmtree(folder, ignore_errors=True)
-    folder.mkdir(parents=True)
-    (folder / "cluster.json").write_text(line(facts))
+    if whole:
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir(parents=True)
+        (folder / "cluster.json").write_text(line(facts))
     for name, found in scenes.items():
         named = {one.by: one for one in found if one.request == request_of(calls.IDENTITY)}
         kept = [*named.values(), *(one for one in found if one.request != request_of(calls.IDENTITY))]

@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterable
 from http import HTTPStatus
 
-from tests.answers.recording import ADMIN, Exchange
+from tests.answers.recording import ADMIN, RESTORER, Exchange
 
 # The calls that no printed role allows, by what needs them. docs/connect.md says so.
 BEYOND = {
@@ -29,7 +29,9 @@ BEYOND = {
 _EXPECTED = (
     "GET /_plugins/_security/api/validate",  # no role can allow it; the rule security_documents_current warns
     'PUT /_cluster/settings {"persistent": {"refused"',  # a scene shows how the engines refuse
+    "DELETE /_snapshot/%23",  # it only asks for a privilege
 )
+_ONLY_RESTORER = ("POST /_snapshot/own/all/_restore", "PUT /_snapshot/own?")  # a scene shows that others may not
 
 
 def refusals(found: Iterable[Exchange]) -> list[str]:
@@ -38,5 +40,6 @@ def refusals(found: Iterable[Exchange]) -> list[str]:
         f"{one.by}: {one.request}: {json.dumps(one.answer)}"
         for one in found
         if one.by != ADMIN and not one.request.startswith(_EXPECTED)
+        if one.by == RESTORER or not one.request.startswith(_ONLY_RESTORER)
         if one.status in {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN} or "security_exception" in str(one.answer)
     ]

@@ -27,6 +27,7 @@ from tests.answers.recording import (
     ADMIN,
     LOGINS,
     READER,
+    RESTORER,
     UPGRADER,
     Exchange,
     Facts,
@@ -41,7 +42,7 @@ _WAIT_S = 90
 
 
 class Stage:
-    """Shardlift's client with three logins: the two printed roles, and an administrator.
+    """Shardlift's client with four logins: the printed roles, and an administrator.
 
     The methods bring the cluster into a state. Here they do nothing, because the answers are known.
     """
@@ -50,9 +51,10 @@ class Stage:
         self.facts, self.a, self.b = facts, facts.a, facts.b
         self.transports = transports
         self.reader, self.upgrader, self.admin = (RestEngine(transports[by]) for by in (READER, UPGRADER, ADMIN))
+        self.restorer = RestEngine(transports[RESTORER])
 
     async def close(self) -> None:
-        for engine in (self.reader, self.upgrader, self.admin):
+        for engine in (self.reader, self.upgrader, self.restorer, self.admin):
             await engine.close()
 
     async def do(self, request: str, body: object = None) -> None:
@@ -66,6 +68,9 @@ class Stage:
 
     async def lose(self, index: str) -> None:
         """Delete the index, but leave its files on the nodes until the scene ends."""
+
+    async def damage(self, repository: str) -> None:
+        """Delete the files with the documents of all snapshots. `repository`: the name of its folder."""
 
     async def freeze(self, node: str) -> None:
         """Let the node hang until the scene ends."""
@@ -167,6 +172,9 @@ class _Live(Stage):
             shutil.move(f"{one.parent}.kept", one)
             self._end.callback(shutil.rmtree, one)
 
+    async def damage(self, repository: str) -> None:
+        _delete(Path(self.facts.repositories, repository), "indices/*/*/__*")
+
     async def freeze(self, node: str) -> None:
         (found,) = (await self.send(f"GET _nodes/{node}/jvm"))["nodes"].values()
         os.kill(found["jvm"]["pid"], signal.SIGSTOP)
@@ -196,6 +204,11 @@ def _folders_of(uuid: str, data: list[Path]) -> list[Path]:
 
 def _copy(folder: Path, to: str) -> None:
     subprocess.run(["cp", "-a", str(folder), to], check=True)  # with its owner
+
+
+def _delete(folder: Path, pattern: str) -> None:
+    for one in folder.glob(pattern):
+        one.unlink()
 
 
 def _empty(folder: Path) -> None:

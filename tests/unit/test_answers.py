@@ -27,8 +27,9 @@ ONLY = {
         *("calls.JOBS", "calls.exclude_from_voting_first", "readiness.AGENTS", "readiness.agents_of"),
         *("readiness.CERTIFICATES", "readiness.expiry_of"),
         *("readiness.DEPRECATIONS", "readiness.deprecations", "readiness._deprecation"),
+        *("restores.PRIVILEGES", "restores.unprivileged"),
     },
-    OS: {"readiness.SECURITY", "readiness.is_old_security"},
+    OS: {"readiness.SECURITY", "readiness.is_old_security", "restores.MAY_DELETE", "restores.forbidden"},
 }
 # Calls and parsers for what Elasticsearch has, but none of its test archives.
 CLASSES = {
@@ -47,7 +48,7 @@ FIELDS = {
     "upgrade_mode": "MlMetadata, TransformMetadata",
     "reindex_required": "IndexDeprecationChecker",
     **dict.fromkeys(
-        ("level", "url", "details", "resolve_during_rolling_upgrade", "actions", "action_type", "objects"),
+        ("level", "url", "resolve_during_rolling_upgrade", "actions", "action_type", "objects"),
         "DeprecationIssue",
     ),
 }

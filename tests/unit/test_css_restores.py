@@ -1,12 +1,14 @@
-"""Restores through the CSS API and the native one: into other clusters, their errors, and their audit records."""
+"""Restores through both APIs and the page: into other clusters, their errors, and their audit records."""
 
 from __future__ import annotations
 
 import pytest
 
+from shardlift.access.sessions import Role
 from tests.support.api.api_client import assert_error
 from tests.support.api.api_world import NEW, World, add_cluster, make_world
 from tests.unit.test_css_snapshots import LIST, TAKE, taken
+from tests.unit.test_web import csrf_of, signed_in
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -57,3 +59,18 @@ async def test_each_wrong_restore_has_its_error(world: World) -> None:
     assert (await world.call("POST", native, body={"into": theirs, "rename": "new-*"})).status_code == 404
     assert (await world.call("POST", native, body={"rename": "New *"})).json()["field"] == "rename"
     assert (await world.call("GET", "/api/v1/clusters/books/restores")).json()["indices"] == ["index-1"]
+
+
+async def test_the_page_keeps_a_refused_form_and_shows_the_restore_on_its_target(world: World) -> None:
+    spare = await add_cluster(world.api, world.mine, "spare", "az-a")
+    await taken(world, "saved")
+    async with signed_in(world, Role.OPERATOR, world.mine.project_id) as client:
+        form = {"csrf": csrf_of(await client.get("/clusters/books/snapshots")), "snapshot": "saved", "into": spare.id}
+        refused = await client.post("/clusters/books/restore", data=form)
+        assert (refused.status_code, "index-1 is an index" in refused.text) == (412, True)
+        assert f'value="{spare.id}" selected' in refused.text
+        wrong = await client.post("/clusters/books/restore", data=form | {"chosen": "index_1", "rename": "old-*"})
+        assert 'id="error-chosen"' in wrong.text
+        begun = await client.post("/clusters/books/restore", data=form | {"rename": "old-*"})
+        assert begun.headers["location"] == f"/clusters/{spare.id}/snapshots"
+        assert "1 index from the snapshot saved. old-index-1." in (await client.get(begun.headers["location"])).text

@@ -26,7 +26,8 @@ def planned(wanted: str = "", rename: str = "", contents: Contents = ALL, **take
 
 def test_all_means_all_but_system_indices_and_a_data_stream_brings_its_own() -> None:
     plan = planned()
-    assert (plan.names, plan.aliases, plan.bytes) == (("books", "films", "logs", "logs-7"), True, 50)
+    assert plan.names == ("books", "films", *LOGS, ".ds-logs-7-000001", "logs", "logs-7")
+    assert (plan.aliases, plan.bytes) == (True, 50)
     assert plan.left_out == (".kibana_1", ".security-7", "ilm-history-5")
     assert [*planned("logs").indices] == [*LOGS]
     assert planned("*s,-f*,-logs").names == ("books",)
@@ -40,7 +41,7 @@ def test_no_name_is_taken_from_anything(kind: NameKind, name: str) -> None:
         planned(**{name: kind})
     with pytest.raises(RefusedError, match=f"{name}_2 is {kind}"):
         planned(name, "*_2", **{f"{name}_2": kind})
-    assert planned(name, "*_2", **{name: kind}).names == (name,)
+    assert planned(name, "*_2", **{name: kind}).names[-1] == name
 
 
 def test_a_data_stream_meets_no_closed_index_whatever_its_indices_are_called() -> None:

@@ -146,7 +146,7 @@ WARNS: dict[str, RuleInput] = {
     "dead_node_is_down": rule_input(IN_PLACE, unsaved=True, chosen=frozenset(NAMES[:1])),
     "no_open_searches": rule_input(readiness=Readiness(open_searches={NAMES[0]: 3})),
     "dangling_indices": rule_input(dangling=("ghost",)),
-    "way_back_permitted": rule_input(lacking={"restore": "cluster:admin/snapshot/restore"}),
+    "way_back_permitted": rule_input(lacking=("cluster:admin/snapshot/restore",)),
     "writes_go_on": rule_input(IN_PLACE, indices=(index(settings={"index.write.wait_for_active_shards": "all"}),)),
     "bootstrap_over": rule_input(
         operated=True,

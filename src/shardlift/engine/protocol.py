@@ -108,8 +108,8 @@ class Restores(Protocol):
     async def seen(self) -> RestoresSeen:
         """Return the indices that come from snapshots, whoever has restored them."""
 
-    async def lacking(self, engine: EngineKind, repository: str) -> Mapping[str, str]:
-        """Return a privilege that the login lacks, for RESTORE and for ROLLBACK. `repository`: any of the cluster."""
+    async def lacking(self, engine: EngineKind) -> tuple[str, ...]:
+        """Return the privileges for restores and rollbacks that the login lacks, as far as the engine tells them."""
 
 
 class Engine(Protocol):

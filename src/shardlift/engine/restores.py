@@ -20,8 +20,6 @@ from shardlift.engine.transport import Json, error_reason, missing_privilege
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
 from shardlift.model.restore import (
-    RESTORE,
-    ROLLBACK,
     Contents,
     IndexRestore,
     NameKind,
@@ -35,12 +33,8 @@ _PATIENCE_S = 30.0
 _STATE_PATIENCE_S = 50.0  # a master builds the mappings of all indices, though the filter drops them
 _REFUSALS = frozenset({400, 404, 409, 500})  # no other node would answer anything else
 _PROBLEM_MAX = 300
-_NOTHING = "#shardlift-asks-for-a-privilege"  # no repository, snapshot or index can have a name with #
-_NEEDED = {
-    "cluster:admin/snapshot/restore": RESTORE,
-    "cluster:admin/repository/delete": ROLLBACK,
-    "cluster:admin/repository/put": ROLLBACK,
-}
+_NOTHING = "#shardlift-asks-for-a-privilege"  # no repository can have a name with #
+_NEEDED = ("cluster:admin/snapshot/restore", "cluster:admin/repository/delete", "cluster:admin/repository/put")
 _COPY_FIELDS = (
     "primary", "recovery_source.type", "recovery_source.snapshot", "unassigned_info.allocation_status",
     "unassigned_info.details", "unassigned_info.failed_attempts",
@@ -112,14 +106,14 @@ class RestRestores:
                 found.append(one)
         return RestoresSeen(tuple(found), tuple(sorted(routing)))
 
-    async def lacking(self, engine: EngineKind, repository: str) -> Mapping[str, str]:
-        """OpenSearch cannot say what a login may do, so it gets two requests for names that nothing can have."""
+    async def lacking(self, engine: EngineKind) -> tuple[str, ...]:
+        """OpenSearch cannot say what a login may do, so it is asked to unregister a name that nothing can have.
+
+        No such question exists for a restore: the security plugin refuses each one of a snapshot that is missing.
+        """
         if engine is EngineKind.ELASTICSEARCH:
             return await self._ask(PRIVILEGES, unprivileged)
-        restore = restore_call(RestoreOrder(repository, _NOTHING, (_NOTHING,)))
-        asked = {RESTORE: replace(restore, answers=MAY_DELETE.answers), ROLLBACK: MAY_DELETE}
-        found = {way: await self._ask(call, forbidden) for way, call in asked.items()}
-        return {way: privilege for way, privilege in found.items() if privilege}
+        return await self._ask(MAY_DELETE, forbidden)
 
     async def _ask(self, call: Call, read: Callable[[Any], T]) -> T:
         found: T = await self._asking(call, read)
@@ -215,9 +209,15 @@ def waiting(state: Json) -> dict[str, IndexRestore]:
             shards=len(index["shards"]),
             left=len(left),
             failed=len(failed),
-            problem=" ".join(said.split())[:_PROBLEM_MAX],
+            problem=_innermost(said),
         )
     return found
+
+
+def _innermost(details: str) -> str:
+    """Return the last cause of a chain of exceptions. Newer releases write a whole stack trace."""
+    cause = details.replace("\nCaused by: ", "; nested: ").rpartition("; nested: ")[2]
+    return cause.partition("\n")[0].strip("; ")[:_PROBLEM_MAX]
 
 
 def recovering(body: Json) -> dict[str, IndexRestore]:
@@ -235,13 +235,11 @@ def recovering(body: Json) -> dict[str, IndexRestore]:
     return found
 
 
-def unprivileged(body: Json) -> dict[str, str]:
-    return {_NEEDED[name]: name for name, has in sorted(body.get("cluster", {}).items()) if not has}
+def unprivileged(body: Json) -> tuple[str, ...]:
+    return tuple(name for name, has in sorted(body.get("cluster", {}).items()) if not has)
 
 
-def forbidden(body: Json) -> str:
-    """Return the privilege that the login lacks for this answer, empty if it lacks none."""
-    if body.get("status") != HTTPStatus.FORBIDDEN:
-        return ""
-    reason = error_reason(body, "")
-    return missing_privilege(reason) or reason
+def forbidden(body: Json) -> tuple[str, ...]:
+    """Return the privilege that the login lacks for this answer, if it lacks one."""
+    privilege = missing_privilege(error_reason(body, "")) if body.get("status") == HTTPStatus.FORBIDDEN else None
+    return () if privilege is None else (privilege,)

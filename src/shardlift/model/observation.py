@@ -282,7 +282,7 @@ class Observation:
     (Elasticsearch's `_nodes/shutdown`); `jobs` names the features (`ml`, `transform`) with running jobs that no upgrade
     mode has paused. What could not be read is None, except `backups`, which then lacks the index. `readiness` is None
     if nobody asked for it. `uncounted` says for an index without a backup why a snapshot with its name is none.
-    `lacking` names a privilege that the login lacks, for each way back of `model.restore`; None if nobody asked.
+    `lacking` names the privileges for restores and rollbacks that the login lacks; None if nobody asked.
     """
 
     at: datetime
@@ -303,7 +303,7 @@ class Observation:
     readiness: Readiness | None = None
     uncounted: Mapping[str, str] = field(default_factory=dict)
     repositories: tuple[RepositorySeen, ...] = ()
-    lacking: Mapping[str, str] | None = None
+    lacking: tuple[str, ...] | None = None
 
     # Maps built when first asked for, once for all rules: a big cluster has a hundred thousand copies.
 

@@ -6,9 +6,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 
-RESTORE, ROLLBACK = "restore", "rollback"
-"""The two ways back for which a login needs further privileges."""
-
 
 @dataclass(frozen=True, slots=True)
 class Contents:

@@ -73,7 +73,7 @@ def plan_restore(contents: Contents, wanted: str, renaming: Renaming, taken: Map
     # No answer says which aliases a snapshot has either. One that exists would show each document twice.
     in_use = any(kind is NameKind.ALIAS and not name.startswith(_SYSTEM) for name, kind in taken.items())
     return RestorePlan(
-        names=tuple(names),
+        names=(*indices, *streams),  # the security plugin of OpenSearch finds no index by its data stream
         indices=indices,
         aliases=not in_use and all(old == new for old, new in indices.items()),
         bytes=None if contents.sizes is None else sum(contents.sizes.get(name, 0) for name in indices),

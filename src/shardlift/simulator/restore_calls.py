@@ -45,10 +45,10 @@ class SimRestores:
         async with self._call("restores") as world:
             return restores.seen(world)
 
-    async def lacking(self, engine: EngineKind, repository: str) -> Mapping[str, str]:
+    async def lacking(self, engine: EngineKind) -> tuple[str, ...]:
         """A simulated cluster has no logins."""
-        del engine, repository
-        return {}
+        del engine
+        return ()
 
     def _saved(self, world: World, repository: str, snapshot: str) -> Mapping[str, SavedIndex]:
         found = self._others().get(repository, world).saved_indices.get(snapshot)

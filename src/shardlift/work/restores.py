@@ -102,8 +102,14 @@ class Restores:
         check_indices(indices)
         target = await self._store.cluster(into, source.project_id) if into else source
         note("snapshot.restore", cluster_id=target.id)
-        async with self._backend.engine(source) as engine:
-            repository, snapshot = await _found(source, engine, ref)
+        try:
+            async with self._backend.engine(source) as engine:
+                repository, snapshot = await _found(source, engine, ref)
+        except EngineError as error:
+            if error.may_pass and target.id != source.id:
+                instead = command("shardlift snapshot restore {} {}", target.name, ref)
+                error.remedy = f"if {source.name} is lost, `{instead}` looks in the repositories of {target.name}"
+            raise
         note("snapshot.restore", subject=snapshot.name if target.id == source.id else f"{source.name}/{snapshot.name}")
         _require_finished(snapshot, source)
         async with acting(self._store, self._backend, self._held, target) as (engine, lease):

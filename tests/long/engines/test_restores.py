@@ -77,7 +77,7 @@ def test_a_restore_needs_the_printed_roles_and_outlives_its_command(
         _fill(cluster)
         if engine == "elasticsearch":
             _paste(cluster, command(fast_home, "cluster", "role", engine))
-        assert warnings_with(LOGIN) == ["warn", "warn"]
+        assert warnings_with(LOGIN) == ["warn"]
         code, _, err = shardlift(*_RESTORE, "--rename", "new-*")
         assert (code, "lacks the privilege cluster:admin/snapshot/restore" in err) == (3, True), err
         assert f"shardlift cluster role {engine} --upgrade" in err

@@ -9,7 +9,6 @@ from datetime import timedelta
 from shardlift.model import ADOPTED, SSH, EngineKind, Finding, Observation, TaskKind, Version
 from shardlift.model.backups import own_repository
 from shardlift.model.finding import FindingTag
-from shardlift.model.restore import RESTORE, ROLLBACK
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.text.printed import command, named, request
 from shardlift.text.readable import counted, some
@@ -82,22 +81,18 @@ def snapshot_option(rule_input: RuleInput) -> str:
 
 
 def way_back_permitted(rule_input: RuleInput) -> Iterator[Finding]:
-    """The login of an adopted cluster with a repository may restore snapshots. The rule only warns.
+    """The login of an adopted cluster with a repository has the rights for restores and rollbacks. It only warns.
 
-    With `--downtime`, the login may also register repositories, as a rollback must. OpenSearch cannot say what a login
-    may do. So the check asks it to restore and to unregister a name that nothing can have, and its logs show that.
+    A rollback registers each repository again. OpenSearch cannot say what a login may do. So there the check tries only
+    one of these rights: it asks to unregister a name that no repository can have. An audit log shows that request.
     """
-    lacking, engine = rule_input.seen.lacking or {}, rule_input.cluster.engine
-    harms = {RESTORE: "restore a snapshot"}
-    if rule_input.downtime:
-        harms[ROLLBACK] = "register repositories again, so they may fail after a rollback"
-    for way, harm in harms.items():
-        if way in lacking:
-            yield warns(
-                reason=f"the login may not {harm}",
-                evidence=f"it lacks the privilege {lacking[way]}",
-                remedy=f"give it the roles that `{command('shardlift cluster role {} --upgrade', engine)}` prints",
-            )
+    if lacking := rule_input.seen.lacking:
+        role = command("shardlift cluster role {} --upgrade", rule_input.cluster.engine)
+        yield warns(
+            reason="the login lacks rights for restores and rollbacks",
+            evidence=f"it lacks {some(lacking)}",
+            remedy=f"give it the roles that `{role}` prints",
+        )
 
 
 def _why_missing(seen: Observation, missing: list[str]) -> str:

@@ -25,12 +25,11 @@ async def observe(engine: Engine, clock: Clock, *, readiness: bool) -> Observati
 
 async def with_privileges(engine: Engine, seen: Observation) -> Observation:
     """Return the observation with what the login lacks for the ways back. Both need it only with a repository."""
-    working = [one.name for one in seen.repositories if not one.problem]
     plugged = any(plugin.name in _SECURITY for node in seen.nodes for plugin in node.plugins)
-    if not working or not (plugged or any(node.engine is EngineKind.ELASTICSEARCH for node in seen.nodes)):
+    if not seen.repositories or not (plugged or any(node.engine is EngineKind.ELASTICSEARCH for node in seen.nodes)):
         return seen
     try:
         kind = EngineKind.OPENSEARCH if plugged else EngineKind.ELASTICSEARCH
-        return replace(seen, lacking=await engine.restores.lacking(kind, working[0]))
+        return replace(seen, lacking=await engine.restores.lacking(kind))
     except EngineError:
         return seen
