@@ -10,6 +10,7 @@ from shardlift.model.task import NEW_IMAGE
 from shardlift.model.time_series import Served
 from shardlift.planning.snapshots import LastSnapshots
 from shardlift.summary.data import Fact
+from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing, Trouble
 from shardlift.summary.wording import ENGINES, count, ms, release, some, some_are, text, when
 
@@ -44,8 +45,8 @@ def users(standing: Standing) -> Fact:
         full = Fact(label, "Perhaps", "Writes fail in each index that has a shard on a full disk")
         return Fact(label, "Yes", lost) if seen.lost else full
     before = None if standing.is_idle else standing.series.before
-    if seen.load is not None and (slower := _slower(seen.load, before)):
-        return Fact(label, "Perhaps", slower)
+    if doubt := _led_away(standing) or (seen.load is not None and _slower(seen.load, before)):
+        return Fact(label, "Perhaps", doubt)
     if standing.down and seen.health.unassigned:
         return Fact(
             label, "No", f"{count(seen.health.unassigned, 'copy is', 'copies are')} missing: stop no other node"
@@ -61,6 +62,12 @@ def _without_answer(standing: Standing) -> tuple[str, str]:
     if standing.task is not None and left_down(standing.task) and not standing.superseded:
         return "Yes", "They get no answer"
     return "Nobody knows", "Shardlift gets no answer; perhaps they get none either"
+
+
+def _led_away(standing: Standing) -> str:
+    task = standing.task
+    out = task is not None and standing.phase is Phase.FAILED and standing.cluster.traffic_hook and left_down(task)
+    return "The downtime has not ended, so the load balancer may have no node" if out else ""
 
 
 def _slower(now: Served, before: Served | None) -> str:

@@ -127,7 +127,7 @@ class Standing:
             return _STATES[self.phase]
         if self.seen.health is None:
             return State.UNKNOWN
-        return State.OK if self.newer is None or self.cluster.kept is not None else State.UPGRADABLE
+        return State.OK if self.newer is None else State.UPGRADABLE
 
     @property
     def urgency(self) -> int:

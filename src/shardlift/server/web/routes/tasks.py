@@ -97,9 +97,8 @@ async def _next_links(visit: Visitor, standing: Standing) -> list[Button]:
     buttons = [Button("Download the report", f"/tasks/{task.id}/report")]
     hop = path.number_of(task.id) if path is not None else None
     if (other := standing.undone_by or standing.undone) is not None:
-        buttons.append(
-            Button(f"Open the {NOUNS[other.kind]}", f"/tasks/{other.id}", main=other.plan.undoes is not None)
-        )
+        goes_on = other.plan.undoes is not None and other.status is not TaskStatus.SUCCESS
+        buttons.append(Button(f"Open the {NOUNS[other.kind]}", f"/tasks/{other.id}", main=goes_on))
     elif path is not None and hop is not None and hop < path.begun:
         buttons.append(Button(f"Open hop {hop + 1} of {len(path.hops)}", f"/tasks/{path.hops[hop].task_id}", main=True))
     elif standing.phase is Phase.DONE and standing.trouble is not None:

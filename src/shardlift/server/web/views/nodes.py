@@ -140,7 +140,7 @@ def _lane(standing: Standing, task: Task, node: NodePlan, plan: Span | None, *, 
     if done:
         return Lane(node.name, "done", span(parts[-1].end - parts[0].begin) if parts else "done", parts)
     if any(row.status is StepStatus.FAILED for row in rows):
-        return Lane(node.name, "bad", PHASES["fail"][0], parts)
+        return Lane(node.name, "bad", "was rejected" if task.rejected else PHASES["fail"][0], parts)
     if parts and task.status is TaskStatus.RUNNING:
         gives = rows[-1].order == SubStep.DATA_MIGRATION and node.leaving is not None and node.leaving.copies > 0
         return Lane(node.name, "now", "gives data" if gives else PHASES[parts[-1].phase][0], parts, plan)

@@ -151,4 +151,4 @@ def _link(one: Standing) -> str:
     """Return the words of the link to a person's next step."""
     if one.trouble is not None and one.phase is not Phase.FAILED:
         return "Repair it" if one.trouble is Trouble.DOWN else "See why"
-    return "See the plan" if one.state is State.UPGRADABLE else _LINKS.get(one.phase, "")
+    return "See the plan" if one.state is State.UPGRADABLE and one.cluster.kept is None else _LINKS.get(one.phase, "")
