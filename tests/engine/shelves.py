@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
 from typing import Any
 
 import httpx
@@ -33,7 +34,7 @@ class Shelves:
     def change(self) -> None:
         """Overwrite, add and delete documents, merge all segments away, delete an index, and create one."""
         self._write("shelf-changed", range(0, 2 * _COUNT, 2), "newer")
-        self.call("POST", "/shelf-changed/_delete_by_query?conflicts=proceed", {"query": {"range": {"at": {"lt": 99}}}})
+        self._bulk("shelf-changed", [{"delete": {"_id": at}} for at in range(99)])
         self.call("POST", "/shelf-changed/_refresh")
         self.call("POST", "/shelf-changed/_forcemerge?max_num_segments=1")
         self.call("POST", "/shelf-changed/_flush")
@@ -65,6 +66,9 @@ class Shelves:
         self.call("PUT", f"/{index}?wait_for_active_shards=all", {"settings": settings})
 
     def _write(self, index: str, numbers: range, text: str) -> None:
-        lines = (json.dumps(line) for at in numbers for line in ({"index": {"_id": at}}, {"at": at, "text": text}))
-        answer = self._client.post(f"/{index}/_bulk", content="\n".join(lines) + "\n", headers=_NDJSON)
+        self._bulk(index, [line for at in numbers for line in ({"index": {"_id": at}}, {"at": at, "text": text})])
+
+    def _bulk(self, index: str, lines: Iterable[object]) -> None:
+        content = "".join(f"{json.dumps(line)}\n" for line in lines)
+        answer = self._client.post(f"/{index}/_bulk", content=content, headers=_NDJSON)
         assert not answer.raise_for_status().json()["errors"], answer.text[:2000]

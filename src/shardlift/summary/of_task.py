@@ -446,6 +446,7 @@ class _Teller:
             for one in findings
         ]
         error, remedy = str(row.evidence.get("error", "")), str(row.evidence.get("remedy", "remove the cause"))
+        remedy = remedy.partition(" then retry")[0].rstrip(",;") if self.standing.undone_by else remedy
         error = "" if cause_of(row) == whole_cause(row) else error  # the sentence has a short cause already
         return tuple(todo) or (
             Step("Remove the cause", message(" ".join(map(sentence, filter(None, (error, remedy)))))),

@@ -187,7 +187,7 @@ def test_one_node_of_elasticsearch_returns_by_itself_and_then_on_request(
     mapping = {"properties": {"sent": {"type": "date", "format": "week_year"}}}
     books.call("PUT", "/inbox", {"settings": {"number_of_replicas": 0}, "mappings": mapping}).raise_for_status()
     with way_of(books, fast_home) as way:
-        assert "week_year" in way.watch(*way.upgrade, "--watch", code=1)
+        assert "Unknown pattern letter" in way.watch(*way.upgrade, "--watch", code=1)
         assert [one["status"] for one in tasks(fast_home)] == ["SUCCESS", "FAILED"]
         way.assert_as_before()
 

@@ -58,7 +58,10 @@ def way_back_exists(rule_input: RuleInput) -> Iterator[Finding]:
         )
     if not (rule_input.snapshot_first or rule_input.backup_check):  # `indices_backed_up` says the same
         for one in snapshot_needed(rule_input, snapshot_option(rule_input)):
-            yield replace(one, reason=f"this upgrade cannot be rolled back, and {one.reason}")
+            # A refusal shows no warnings, and the cause is often easier to remove than a snapshot is to take.
+            causes = [f"{name}: {problem}" for name, problem in (rule_input.keep_problems or {}).items()][:1]
+            evidence = "; ".join(filter(None, (one.evidence, *causes)))
+            yield replace(one, reason=f"this upgrade cannot be rolled back, and {one.reason}", evidence=evidence)
 
 
 def _obstacles(rule_input: RuleInput) -> Iterator[tuple[str, str, str]]:

@@ -63,11 +63,12 @@ keep_engine() {
     need_known_data
     if test "$format" = archive; then keep_programs; else keep_package; fi
     remember
-    # shellcheck disable=SC2046 # several files
     output=$({
         printf '%s\n' "$user" "$group" "$home" "$conf" "$product" "$format" "$version" >"$task/facts" &&
             as_engine ls -A "$home/plugins" >"$task/plugins" && mkdir "$task/files" &&
-            unit_files | grep -v "^$conf/" | roots_files | xargs -r cp -pL --parents -t "$task/files" --
+            unit_files | grep -v "^$conf/" | roots_files | while read -r file; do
+            mkdir -p "$task/files${file%/*}" && cp -pLT -- "$file" "$task/files$file" || exit
+        done
     } 2>&1) || cannot "keep the files of $unit" "$output" "$KEPT"
 }
 
