@@ -148,7 +148,7 @@ class World(ClusterState):
         """As `PUT {index}`. Raises EngineError with status 400, or 503 without a master."""
         self.advance()
         if self._blocked():
-            raise EngineError(f"PUT /{spec.name}: no elected master", status=_NO_MASTER)
+            raise EngineError("no elected master", status=_NO_MASTER)
         self._check_balance(spec.name, spec.replicas, spec.settings.get("index.auto_expand_replicas", "false"))
         eldest = min((node for node in self.nodes.values() if node.up), key=lambda node: node.release)
         engine, oldest = eldest.engine, eldest.version
