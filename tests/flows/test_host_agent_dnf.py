@@ -90,6 +90,13 @@ def test_a_lock_that_stays_is_the_cause_and_not_the_source(host: AgentShell) -> 
     assert (host.folder / "locks").read_text() == "2\n3\n", "it waits only once"
 
 
+def test_dnf_also_downloads_the_installed_version(host: AgentShell) -> None:
+    """A way back needs it. For that version, `install` and `downgrade` end well without any file."""
+    download = 'for word; do case $word in --downloaddir=*) echo rpm >"${word#*=}/opensearch-3.4.0.rpm" ;; esac; done'
+    host.program("dnf", f'case "$*" in *repoquery*) echo 3.4.0 ;; *reinstall*) {download} ;; esac')
+    assert host.run(f"{HERE} stage; staged") == "staged\trpm\n"
+
+
 def test_dnf5_offers_each_version(fedora: AgentShell) -> None:
     assert fedora.run(f'{HERE} refresh; source_problem "$output"; offered').split() == ["2.19.4", "3.4.0"]
     fedora.write("dead", "")

@@ -255,9 +255,11 @@ download_rpm() { # dnf checks the signature before it stops; it also downloads w
         download_dnf5
         return
     fi
-    set -- --assumeyes --downloadonly --downloaddir="$work"
-    run_dnf_anyway "$@" install "$package-$version" && ls "$work" | grep -q rpm$ ||
-        run_dnf_anyway "$@" downgrade "$package-$version" || run_dnf_anyway "$@" reinstall "$package-$version"
+    for way in install downgrade reinstall; do # for the installed version, the first two succeed and do nothing
+        run_dnf_anyway --assumeyes --downloadonly --downloaddir="$work" $way "$package-$version" &&
+            ls "$work" | grep -q rpm$ && return
+    done
+    false
 }
 
 download_dnf5() { # it checks signatures only while it installs. rpm also calls a package without any signature OK.
