@@ -74,9 +74,9 @@ def test_a_restore_needs_the_printed_roles_and_outlives_its_command(
         def count(name: str) -> int:
             return int(cluster.call("GET", f"/{name}/_count").json()["count"])
 
-        _fill(cluster)
         if engine == "elasticsearch":
             _paste(cluster, command(fast_home, "cluster", "role", engine))
+        _fill(cluster)
         assert warnings_with(LOGIN) == ["warn"]
         code, _, err = shardlift(*_RESTORE, "--rename", "new-*")
         assert (code, "lacks the privilege cluster:admin/snapshot/restore" in err) == (3, True), err
