@@ -10,9 +10,9 @@ from shardlift.engine.calls import Call
 from shardlift.model import EngineKind, PluginSeen, RepositorySeen
 from shardlift.work.checking.observation import with_privileges
 from tests.answers.stage import replayed
-from tests.support.clusters.observations import member, seen
+from tests.support.clusters.observations import NAMES, member, seen
 
-SECURED = replace(member("a"), plugins=(PluginSeen("opensearch-security", "2.19.4.0"),))
+SECURED = replace(member(NAMES[0]), plugins=(PluginSeen("opensearch-security", "2.19.4.0"),))
 OWN = (RepositorySeen("own"),)
 
 
@@ -28,7 +28,7 @@ async def test_opensearch_is_asked_only_with_its_security_plugin_and_a_repositor
 
 @pytest.mark.parametrize(("reference", "missing"), [("elasticsearch:8.19.21", 3), ("elasticsearch:9.2.4", 0)])
 async def test_elasticsearch_names_each_privilege_and_none_without_security(reference: str, missing: int) -> None:
-    asked = seen(nodes=(replace(member("a"), engine=EngineKind.ELASTICSEARCH),), repositories=OWN)
+    asked = seen(nodes=(replace(member(NAMES[0]), engine=EngineKind.ELASTICSEARCH),), repositories=OWN)
     async with replayed(reference, "way_back_privileges", []) as stage:
         lacking = (await with_privileges(stage.reader, asked)).lacking
     assert lacking is not None
