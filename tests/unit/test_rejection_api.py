@@ -34,6 +34,7 @@ async def test_a_click_rejects_the_canary_and_ends_the_group(world: World) -> No
     await runner.finish()
     assert answer.headers["location"] in {f"/tasks/{task.rejection_id}", f"/tasks/{task.id}"}
     assert (await service.task(task.rejection_id)).status is TaskStatus.SUCCESS
+    assert (await browser.get(f"/tasks/{task.id}/history")).text.count(" began<") == 2, "the task and one node"
     shown = (await world.call("GET", f"/api/v1/tasks/{task.id}", {"summary": True})).json()
     assert (shown["status"], shown["rejected"], shown["undone_by"]) == ("FAILED", True, task.rejection_id)
     assert "reject" in [row.action for row in (await service.audit.list(task_id=task.id)).items]

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from sqlalchemy import ColumnElement, select, update
 
-from shardlift.model import StepStatus, Task, TaskStatus
+from shardlift.model import StepStatus, SubStep, Task, TaskStatus
 from shardlift.store.database import Database
-from shardlift.store.interruptions import set_wait
+from shardlift.store.interruptions import add_failure, set_wait
 from shardlift.store.tables import node, setting_change, step, task
 from shardlift.store.way_back import WayBackJournal, insert_way_back
 
@@ -50,7 +50,10 @@ class RejectionJournal(WayBackJournal):
             if (await connection.execute(turn)).rowcount != 1:
                 return False
             await set_wait(connection, upgrade, None, at)
-            await connection.execute(update(step).where(*waits).values(**failed, end=at, revision=revision))
+            if (
+                await connection.execute(update(step).where(*waits).values(**failed, end=at, revision=revision))
+            ).rowcount:
+                await add_failure(connection, upgrade, canary.name, SubStep.CLUSTER_REJOIN, cause=message, at=at)
             await connection.execute(update(node).where(node.c.id == canary.node_id).values(image_id=image))
             await insert_way_back(connection, back)
             await connection.execute(update(setting_change).where(*left).values(task_id=back.id))

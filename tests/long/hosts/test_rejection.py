@@ -72,17 +72,15 @@ async def reject(books: Books, home: Path, server: Server, points: Path | None =
     assert task["status"] == "RUNNING", f"{task['fail_message']}\n{logs(books)}"
     (canary,) = task["current_nodes"]
     assert sorted(versions_of(books)) == [books.version, books.version, TARGETS[engine].partition(":")[2]]
-    print(rack.run(canary, _FILES.format(engine)))
     await asyncio.to_thread(elect, books, canary)
     made = await asyncio.to_thread(books.call, "PUT", "/meanwhile/_doc/1?refresh", {"under": "the new master"})
     made.raise_for_status()
     if points is not None:
         await asyncio.to_thread(points.write_text, json.dumps([["acted", canary, step] for step in SubStep]))
-    print(await asyncio.to_thread(command, home, "task", "reject", "books", "--json"))
+    await asyncio.to_thread(command, home, "task", "reject", "books", "--json")
     task = await asyncio.to_thread(until, home, upgrade, lambda _: False)
     assert (task["status"], task["rejected"]) == ("FAILED", True)
     rejection = await ended(home, server, task["fail_message"].split("task ")[1].split()[0])
-    print("\n".join(f"{row['order']} {row['begin']} {row['desc']}" for row in rejection["steps"]))
     assert rejection["status"] == "SUCCESS", f"{rejection['fail_message']}\n{logs(books)}"
     await nothing_left(rack, books.hosts)
     return str(canary)
