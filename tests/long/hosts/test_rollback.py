@@ -13,7 +13,7 @@ from typing import Any
 import httpx
 import pytest
 
-from shardlift.model import SubStep
+from shardlift.model import SubStep, TaskKind
 from tests.engine.secured import ADMIN
 from tests.engine.shelves import Shelves
 from tests.hosts.archives import TARGET, VERSION, open_archive_books
@@ -45,6 +45,7 @@ dpkg-query -W -f "\\${Status} \\${Version}\\n" ENGINE; rpm -q ENGINE; readlink /
 find /opt/ /etc/ENGINE /usr/share/ENGINE ! -path "*/logs/*" -printf "%p %y\\n" | sort
 find /etc/ENGINE /etc/default/ENGINE /etc/sysconfig/ENGINE /usr/lib/systemd/system/ENGINE.service -type f \
     -exec sha256sum {} + | sort' 2>/dev/null"""
+_ONLY_NEWER = "/etc/opensearch/fips_java.security"  # dpkg removes no configuration file, and nothing reads this one
 _INSTALLS_OLD = """sudo timeout 600 sh -c '
 until ls /var/lib/shardlift-kept/*/*.returning && pgrep -x dpkg; do sleep 0.05; done; sleep 0.3' 2>/dev/null"""
 
@@ -104,7 +105,8 @@ class Way:
 
     def _release(self) -> list[list[str]]:
         script = _RELEASE.replace("ENGINE", self.books.engine)
-        return [self.books.rack.run(name, script).splitlines() for name in self.books.hosts]
+        found = (self.books.rack.run(name, script).splitlines() for name in self.books.hosts)
+        return [[line for line in lines if _ONLY_NEWER not in line] for lines in found]
 
     def _snapshot(self, name: str) -> None:
         made = self.shelves.call("PUT", f"/_snapshot/r/{name}?wait_for_completion=true", {"indices": "shelf-*"})
@@ -134,10 +136,12 @@ def test_two_nodes_of_opensearch_while_the_server_dies_after_each_sub_step(
     monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine stops processes for seconds
     server = RevivingServer(fast_home, points)
 
-    def despite_kills(*words: str) -> None:
+    def despite_kills(kind: TaskKind, *words: str) -> None:
         points.write_text(json.dumps([["acted", books.hosts[step % 2], step] for step in SubStep]))
-        task = asyncio.run(ended(fast_home, server, json.loads(command(fast_home, *words, "--json"))["task_id"]))
-        assert task["status"] == "SUCCESS", f"{task['fail_message']}\n{logs(books)}"
+        output = fast_home / f"{kind}.log"
+        Shardlift(fast_home, *words, output=output).wait(UPGRADE_S)  # the server may die before its answer
+        task = asyncio.run(ended(fast_home, server, "books"))
+        assert (task["kind"], task["status"]) == (kind, "SUCCESS"), f"{output.read_text()}{task['fail_message']}"
         assert json.loads(points.read_text()) == []
 
     with way_of(books, fast_home) as way:
@@ -146,10 +150,10 @@ def test_two_nodes_of_opensearch_while_the_server_dies_after_each_sub_step(
             command(fast_home, "image", "add", str(books.rack.home / "share/repo/opensearch_3.4.0_amd64.deb"))
             assert "no package source of this host has opensearch 2.19.4" in way.watch(*way.upgrade, code=3)
             command(fast_home, "image", "add", str(books.rack.home / "share/repo/opensearch_2.19.4_amd64.deb"))
-            despite_kills(*way.upgrade)
+            despite_kills(TaskKind.UPGRADING, *way.upgrade)
             way.use_new_version()
             books.rack.run("h1", "sudo rm /etc/apt/sources.list.d/local.list")  # the return needs no source
-            despite_kills(*ROLLBACK)
+            despite_kills(TaskKind.ROLLING_BACK, *ROLLBACK)
             way.assert_as_before()
             assert "it has rolled back already" in way.watch(*ROLLBACK, code=3)
         finally:
