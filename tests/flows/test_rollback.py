@@ -60,6 +60,22 @@ async def test_a_repository_works_after_a_snapshot_of_the_new_version(lab: Lab, 
     assert not lab.world.repository_disabled
 
 
+async def test_the_task_names_a_repository_that_its_login_may_not_repair(lab: Lab, upgrade: Task) -> None:
+    await lab.service.snapshots.create(lab.cluster, "after")
+    await lab.clock.sleep(600)
+
+    def forbidden(when: str, what: str, _where: str) -> None:
+        if (when, what) == ("before", "register_again"):
+            raise EngineError("no permissions for [cluster:admin/repository/put]", status=403)
+
+    lab.fault = forbidden
+    begun = await lab.service.way_back.rollback(upgrade)
+    await lab.drive()
+    back = await lab.service.store.task(begun.id)
+    assert back.status is TaskStatus.SUCCESS
+    assert "and register it again: no permissions" in str(back.fail_message)
+
+
 async def test_a_busy_cluster_is_asked_again_for_its_repositories(lab: Lab, upgrade: Task) -> None:
     await lab.service.snapshots.create(lab.cluster, "after")
     await lab.clock.sleep(600)

@@ -51,6 +51,7 @@ class TaskEnd:
         with suppress(EngineError):  # it only counts
             await self._run.count_recoveries()
         if self._run.downtime is not None and self._run.downtime.rolls_back:
+            notes += self._run.downtime.unrepaired
             await self._run.downtime.journal.give_up_kept()
         await context.journal.end_task(
             self._task.id,

@@ -277,7 +277,7 @@ class UndoLog:
             if error.status in PASSING:
                 raise
             return f"delete the snapshot repository {named(change.key)}, and register it again: {error.message}"
-        return f"Shardlift has registered the snapshot repository {named(change.key)} again"
+        return ""
 
     # spare nodes
 

@@ -13,8 +13,9 @@ from typing import Any
 import httpx
 import pytest
 
-from shardlift.model import SubStep, TaskKind
-from tests.engine.secured import ADMIN
+from shardlift.engine.roles import way_back_role
+from shardlift.model import EngineKind, SubStep, TaskKind
+from tests.engine.secured import ADMIN, LOGIN
 from tests.engine.shelves import Shelves
 from tests.hosts.archives import TARGET, VERSION, open_archive_books
 from tests.hosts.books import Books
@@ -56,6 +57,9 @@ class Way:
     def __init__(self, books: Books, home: Path, shelves: Shelves, *, repository: bool) -> None:
         self.books, self.home, self.shelves, self._repository = books, home, shelves, repository
         self.target = TARGETS[books.engine]
+        if role := way_back_role(EngineKind(books.engine)):
+            shelves.call("PUT", "/_plugins/_security/api/roles/way_back", role)
+            shelves.call("PUT", "/_plugins/_security/api/rolesmapping/way_back", {"users": [LOGIN[0]]})
         shelves.fill()
         if repository:
             shelves.call("PUT", "/_snapshot/r", {"type": "fs", "settings": {"location": "r"}})

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 from shardlift.errors import EngineError
 from shardlift.execution.context import Outcome, StepContext, StepFailedError, Steps
-from shardlift.execution.downtime.state import Downtime
+from shardlift.execution.downtime.state import UNREPAIRED, Downtime
 from shardlift.execution.nodes.ended_process import engine_ended
 from shardlift.execution.nodes.joining import JOIN_PAUSE_S
 from shardlift.execution.nodes.missing_member import why_missing
@@ -25,7 +25,7 @@ async def _nothing_more(_ctx: StepContext) -> tuple[str, ...]:
 
 
 class Rejoin:
-    """Sub-steps 10 and 11. `repair`: what the whole cluster needs once its primaries are back. It returns notes."""
+    """Sub-steps 10 and 11. `repair`: what the cluster needs once its primaries are back. It returns what is left."""
 
     def __init__(
         self, downtime: Downtime, repair: Callable[[StepContext], Awaitable[tuple[str, ...]]] = _nothing_more
@@ -58,14 +58,15 @@ class Rejoin:
         notes = await ctx.undo_log.restore(key=ALLOCATION_ENABLE)
         status = await _primaries_started(ctx)
         hook_answer = await return_clients(ctx)
-        if ctx.node.name == self._downtime.task.total[-1]:
-            notes += await self._repair(ctx)
+        unrepaired = await self._repair(ctx) if ctx.node.name == self._downtime.task.total[-1] else ()
+        notes += unrepaired
         clients = f" Clients use it again: {hook_answer}." if hook_answer else ""
         noted = f" Note: {'; '.join(notes)}." if notes else ""
         return Outcome(
             f"The node is back as {member.engine} {member.version}; the cluster is {status}.{clients}{noted}",
             {"version": str(member.version), "ephemeral_id": member.ephemeral_id, "status": str(status)}
-            | ({"hook_said": hook_answer} if hook_answer else {}),
+            | ({"hook_said": hook_answer} if hook_answer else {})
+            | ({UNREPAIRED: "; ".join(unrepaired)} if unrepaired else {}),
         )
 
     async def _all_joined(self, ctx: StepContext) -> NodeSeen:

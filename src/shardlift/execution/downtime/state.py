@@ -14,6 +14,7 @@ from shardlift.model import Node, NodePlan, StepStatus, SubStep, Task, TaskKind
 from shardlift.planning.roles import eligible
 from shardlift.store.way_back import WayBackJournal
 
+UNREPAIRED = "unrepaired"
 _AT_ONCE = frozenset({SubStep.DATA_MIGRATION, *range(SubStep.CONFIGURATION_BACKUP, SubStep.CLUSTER_REJOIN)})
 
 
@@ -52,6 +53,12 @@ class Downtime:
         stopped = any(row.begin and row.status is not StepStatus.RUNNING for row in stops)  # or reopened since
         stopped = stopped or self.changed or self.task.plan.automatic
         return stopped and not self.task.policy.operated
+
+    @property
+    def unrepaired(self) -> tuple[str, ...]:
+        """What an operator must still do, though the task succeeds."""
+        left = self.rows[self.task.total[-1], SubStep.CLUSTER_REJOIN].evidence.get(UNREPAIRED)
+        return (str(left),) if left else ()
 
     def begun(self, step: SubStep) -> datetime | None:
         """Return when the first node began this sub-step."""
