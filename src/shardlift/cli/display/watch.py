@@ -49,6 +49,8 @@ def watch_task(
         with working(session, followed.task["cluster_id"]):
             last = _follow(session, followed, since, may_ask=not as_json)
     except KeyboardInterrupt:
+        if followed is not None and not followed.runs:  # it may have gone on with the task that turns this one round
+            task_id = followed.told.get("undone_by") or task_id
         again, end = command("shardlift task watch {}", task_id), command("shardlift task abort {} --watch", task_id)
         say(_named(what_is_left(session, cluster_id, again, end), followed))
         return INTERRUPTED
