@@ -31,7 +31,7 @@ def upgrade_finalized(rule_input: RuleInput) -> Iterator[Finding]:
     finalize = command("shardlift task finalize {}", cluster.name)
     rollback = command("shardlift task rollback {}", cluster.name)
     yield blocks(
-        reason=f"the last upgrade can still be rolled back, and {_REFUSED[rule_input.kind]} would end that",
+        reason=f"the cluster can still be rolled back, and {_REFUSED[rule_input.kind]} would end that",
         evidence=f"the hosts keep the files of {release_name(cluster.kept.release)} "
         f"from {cluster.kept.since:%Y-%m-%d %H:%M} UTC",
         remedy=f"keep the new version with `{finalize}`, which frees those files; or return with `{rollback}`, which "
