@@ -48,6 +48,7 @@ echo $((left - 1)) >"$HOST/moves"; exec /bin/mv "$@"
 def ask(host: AgentShell, verb: str, *words: str) -> str:
     names = {"keepable": "es.service", "start": "es.service", "tidy": "task"}.get(verb, "task es.service")
     here = "KEPT=$HOST/kept UNITS=$HOST/units UPLOADED=$HOST/uploaded REHEARSAL=$HOST/rehearsal; export AGENT=$$"
+    here += '; root_only() { test "$1" = $HOST; }'
     return host.run(f"{here}; id() {{ echo 0; }}; main {verb} {names} {' '.join(words)}")
 
 
@@ -115,6 +116,17 @@ def test_a_return_destroys_nothing_that_is_not_the_engines(host: AgentShell) -> 
         host.write(name, text)
     assert ask(host, "return", FIRST) + ask(host, "free") == "changed\tyes\n"
     assert files(host) == before | newer | {f"{name}.newer": text for name, text in read.items()}
+
+
+def test_an_archive_gets_its_link_back_even_if_someone_has_deleted_its_folder(host: AgentShell) -> None:
+    host.write("settings", f"Environment=ES_PATH_CONF={host.folder}/config\n")
+    host.program("systemctl", f"{SYSTEMCTL} cat $HOST/settings")
+    host.run("cd $HOST; mv engine/config .; mv engine elasticsearch-7.17.0; ln -s elasticsearch-7.17.0 engine")
+    before = keep(host)
+    host.write("elasticsearch-8.19.0/bin/elasticsearch", "8")
+    host.run("cd $HOST; ln -sfn elasticsearch-8.19.0 engine; rm -r elasticsearch-7.17.0")
+    assert ask(host, "return", FIRST) == "changed\tyes\n"
+    assert (files(host), [path.name for path in host.folder.glob("elastic*")]) == (before, ["elasticsearch-7.17.0"])
 
 
 def test_a_host_may_die_at_any_point_of_the_return(host: AgentShell) -> None:

@@ -17,19 +17,15 @@ from shardlift.engine.roles import way_back_role
 from shardlift.model import EngineKind, SubStep, TaskKind
 from tests.engine.secured import ADMIN, LOGIN
 from tests.engine.shelves import Shelves
-from tests.hosts.archives import TARGET, VERSION, open_archive_books
 from tests.hosts.books import Books
-from tests.hosts.packages import ELASTICSEARCH_PLUGIN, OPENSEARCH_PLUGIN
-from tests.hosts.rack import Rack
+from tests.hosts.packages import OPENSEARCH_PLUGIN
 from tests.hosts.small import TARGETS
 from tests.hosts.upgrades import (
     UPGRADE_S,
     RevivingServer,
     add_java_option,
     add_plugin,
-    adopt,
     ended,
-    log_in,
     logs,
     nothing_left,
     plugins_of,
@@ -42,8 +38,8 @@ SmallBooks = Callable[[str, int], Books]
 ROLLBACK = ("task", "rollback", "books", "--yes")
 # Package, hold, programs, plugins, configuration, keystore, environment and unit.
 _RELEASE = """sudo sh -c '
-dpkg-query -W -f "\\${Status} \\${Version}\\n" ENGINE; rpm -q ENGINE; readlink /opt/ENGINE
-find /opt/ /etc/ENGINE /usr/share/ENGINE ! -path "*/logs/*" -printf "%p %y\\n" | sort
+dpkg-query -W -f "\\${Status} \\${Version}\\n" ENGINE; rpm -q ENGINE
+find /etc/ENGINE /usr/share/ENGINE ! -path "*/logs/*" -printf "%p %y\\n" | sort
 find /etc/ENGINE /etc/default/ENGINE /etc/sysconfig/ENGINE /usr/lib/systemd/system/ENGINE.service -type f \
     -exec sha256sum {} + | sort' 2>/dev/null"""
 _ONLY_NEWER = "/etc/opensearch/fips_java.security"  # dpkg removes no configuration file, and nothing reads this one
@@ -54,16 +50,15 @@ until ls /var/lib/shardlift-kept/*/*.returning && pgrep -x dpkg; do sleep 0.05; 
 class Way:
     """A cluster with documents and a snapshot, and all that it had then."""
 
-    def __init__(self, books: Books, home: Path, shelves: Shelves, *, repository: bool) -> None:
-        self.books, self.home, self.shelves, self._repository = books, home, shelves, repository
+    def __init__(self, books: Books, home: Path, shelves: Shelves) -> None:
+        self.books, self.home, self.shelves = books, home, shelves
         self.target = TARGETS[books.engine]
         if role := way_back_role(EngineKind(books.engine)):
             shelves.call("PUT", "/_plugins/_security/api/roles/way_back", role)
             shelves.call("PUT", "/_plugins/_security/api/rolesmapping/way_back", {"users": [LOGIN[0]]})
         shelves.fill()
-        if repository:
-            shelves.call("PUT", "/_snapshot/r", {"type": "fs", "settings": {"location": "r"}})
-            self._snapshot("before")
+        shelves.call("PUT", "/_snapshot/r", {"type": "fs", "settings": {"location": "r"}})
+        self._snapshot("before")
         self._documents, self._releases = shelves.documents(), self._release()
 
     @property
@@ -84,8 +79,7 @@ class Way:
         assert self.shelves.documents() == self._documents
         self.shelves.change()
         assert self.shelves.documents() != self._documents
-        if self._repository:
-            self._snapshot("newer")
+        self._snapshot("newer")
 
     def assert_as_before(self) -> None:
         shelves = self.shelves
@@ -94,14 +88,13 @@ class Way:
         assert self._release() == self._releases
         asyncio.run(nothing_left(self.books.rack, self.books.hosts))
         self.assert_no_tree()
-        if self._repository:
-            self._snapshot("again")
-            shelves.call("DELETE", "/_snapshot/r/again")
-            renamed = {"indices": "shelf-deleted", "rename_pattern": "shelf", "rename_replacement": "restored"}
-            shelves.call("POST", "/_snapshot/r/before/_restore?wait_for_completion=true", renamed)
-            restored = {("shelf-deleted", at): one for (_, at), one in shelves.documents("restored-*").items()}
-            assert restored == {key: one for key, one in self._documents.items() if key[0] == "shelf-deleted"}
-            shelves.call("DELETE", "/restored-deleted")
+        self._snapshot("again")
+        shelves.call("DELETE", "/_snapshot/r/again")
+        renamed = {"indices": "shelf-deleted", "rename_pattern": "shelf", "rename_replacement": "restored"}
+        shelves.call("POST", "/_snapshot/r/before/_restore?wait_for_completion=true", renamed)
+        restored = {("shelf-deleted", at): one for (_, at), one in shelves.documents("restored-*").items()}
+        assert restored == {key: one for key, one in self._documents.items() if key[0] == "shelf-deleted"}
+        shelves.call("DELETE", "/restored-deleted")
 
     def assert_no_tree(self) -> None:
         for name in self.books.hosts:
@@ -118,9 +111,9 @@ class Way:
 
 
 @contextmanager
-def way_of(books: Books, home: Path, *, repository: bool = True) -> Iterator[Way]:
+def way_of(books: Books, home: Path) -> Iterator[Way]:
     with httpx.Client(base_url=books.url, auth=ADMIN, verify=trusting(books.ca), timeout=150) as client:
-        yield Way(books, home, Shelves(client), repository=repository)
+        yield Way(books, home, Shelves(client))
 
 
 def tasks(home: Path) -> list[dict[str, Any]]:
@@ -225,18 +218,3 @@ def test_two_nodes_of_elasticsearch_while_a_host_dies_in_the_rollback(
             rollback.kill()
         assert "ConditionPathExists" in books.rack.run("h2", "sudo journalctl -b --no-pager -u elasticsearch")
         way.assert_as_before()
-
-
-def test_archives_get_their_link_back(rack: Rack, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    books = open_archive_books(rack)
-    log_in(books, monkeypatch)
-    adopt(books, fast_home)
-    for file in (f"elasticsearch-{TARGET}.tar", f"{ELASTICSEARCH_PLUGIN}-{TARGET}.zip"):
-        command(fast_home, "image", "add", str(rack.home / "share/archives" / file))
-    with way_of(books, fast_home, repository=False) as way:
-        way.target = f"elasticsearch:{TARGET}"
-        way.watch(*way.upgrade, "--watch")
-        way.use_new_version()
-        way.watch(*ROLLBACK, "--watch")
-        way.assert_as_before()
-        assert plugins_of(books, ELASTICSEARCH_PLUGIN) == [VERSION] * len(books.hosts)

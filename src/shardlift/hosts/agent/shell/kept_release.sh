@@ -149,6 +149,8 @@ return_programs() {
 
 return_link() { # The folder of the new version goes, or the next upgrade would find its place taken.
     { readlink -f -- "$home" && find "$STATE/tasks" -path "*/$unit/unpacked" -exec cat {} + 2>/dev/null; } >>"$keeping/left"
+    # If someone has deleted the old folder, the JVM misses the place of its own log.
+    ! as_writer "$real" mkdir -- "$real/logs" 2>/dev/null || as_writer "$real" chown -h "$user:$group" "$real/logs" 2>/dev/null
     root_only "${home%/*}" && ln -sfn "$real" "$home.new" && mv -T "$home.new" "$home" ||
         cannot "link $home to $real" "" "${home%/*}"
     while read -r one; do
