@@ -48,9 +48,10 @@ Plan: 3 nodes, one at a time
 Time          3 to 12 minutes. A guess
 Nodes up      At least 2 of 3. Clients must try another node if one is away
 Data to move  Nothing. Each node keeps its data
-Way back      No snapshot. Only a snapshot can undo an upgrade
+Way back      Reject the canary, while it waits. An adopted cluster has one
+After that    No snapshot. So there is no way back
 
-45 other rules hold. Nothing was changed.
+46 other rules hold. Nothing was changed.
 Breaking changes: https://docs.opensearch.org/latest/breaking-changes/
 """
 

@@ -57,6 +57,7 @@ def as_task(asked: RuleInput, task: str) -> RuleInput:
         "chosen": chosen,
         "budget": 1,
         "canary": asked.canary and task == "restart",
+        "downtime": asked.downtime and task == "restart",
         "unsaved": False,
     }
     return replace(asked, **(more | TASKS[task][1]))  # type: ignore[arg-type]
