@@ -149,5 +149,7 @@ def test_only_files_for_the_engine_alone_move_with_it(host: AgentShell) -> None:
 def test_the_copy_of_a_node_reserves_no_cache(host: AgentShell, product: str, settings: str, options: str) -> None:
     host.write(f"etc/{product}.yml", settings)
     host.write("engine/modules/searchable-snapshots/plugin-descriptor.properties", "")
-    script = host.run(f"{DESCRIBED} describe; product={product} prefix=ES data=/data; copied_node")
+    script = host.run(
+        f"{DESCRIBED} describe; product={product} prefix=ES data=/data folders=/data heap_mib=512; copied_node"
+    )
     assert f'set -- "$@" {options}\n' in script

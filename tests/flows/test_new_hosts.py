@@ -92,7 +92,9 @@ async def test_a_node_that_has_joined_under_another_name_is_not_stopped(lab: Lab
     assert (await lab.drive()).status is TaskStatus.SUCCESS
     cluster = await lab.service.cluster(lab.cluster.id)
     engine, effects = lab.service.backend.engine(cluster), [*lab.world.effects]
-    ctx = SimpleNamespace(engine=Renamed(), node=cluster.node(name), plan=task.plan.nodes[0], policy=task.policy)
+    ctx = SimpleNamespace(
+        engine=Renamed(), node=cluster.node(name), plan=task.plan.nodes[0], policy=task.policy, rejects=None
+    )
     assert ctx.node.address == host.address
     assert await go_back(ctx, SubStep.CLUSTER_REJOIN) is None
     assert lab.world.effects == effects
