@@ -22,11 +22,11 @@ _TIME = (
     r"(?: ?(?:([ap])\.? ?m\.?|(h|u|hrs)|uhr|uur|o'clock))?)"
 )
 _ONE_TIME = re.compile(_TIME, re.IGNORECASE | re.ASCII)
-_TIMES = re.compile(
+# As text, because it is slow to compile, and each command imports this file.
+_TIMES = (
     rf"(?<![\w:.-])(?P<begin>{_TIME})(?: ?(?P<zone>z|[a-z]{{3,4}}|\+\d\d:?\d\d))?"
     rf"(?:(?:-(?:(?P<day>[^\d ,-]{{2,10}}),? )?|(?<=:\d\d)\.\.| ?/ ?(?=t?\d\d:))(?P<end>{_TIME})(?=z\b|[^\w:.]|\.?$)"
-    r"|(?:/(?=p)| for )(?P<span>p[\d.,wdthms]{2,20}|(?: ?[\d.,]{1,6} ?(?:h|m|d)[a-z]{0,6}){1,3})(?!\w))",
-    re.IGNORECASE | re.ASCII,
+    r"|(?:/(?=p)| for )(?P<span>p[\d.,wdthms]{2,20}|(?: ?[\d.,]{1,6} ?(?:h|m|d)[a-z]{0,6}){1,3})(?!\w))"
 )
 _REWRITTEN = (
     (re.compile(r"\b(?:all|whole) day\b", re.IGNORECASE), "00:00-24:00"),
@@ -83,7 +83,7 @@ def _hours(text: str) -> tuple[Hours, ...]:
     plain = dashed(_from_cron(" ".join(text.split())).replace(_EVERY_DATE, ""))
     for pattern, instead in _REWRITTEN:
         plain = pattern.sub(instead, plain)
-    found = _TIMES.search(plain)
+    found = re.search(_TIMES, plain, flags=re.IGNORECASE | re.ASCII)
     if found is None:
         only_days = plain and not re.search(r"\d", plain) and all(map(is_of_days, plain.split()))
         raise WrongValueError(
