@@ -83,7 +83,11 @@ def test_planted_bug_of_the_way_back_is_found(bug: str, template: Path) -> None:
     assert words in " ".join(verdict.violations), f"the seed {seed} no longer finds it"
 
 
-@pytest.mark.parametrize("seed", [1_000_368, 1_000_423], ids=["the wait for a lease ends", "a frozen process wakes up"])
+@pytest.mark.parametrize(
+    "seed",
+    [1676, 1_000_368, 1_000_423],
+    ids=["the wait for requests ends", "the wait for a lease ends", "a frozen process wakes up"],
+)
 def test_a_seed_that_has_found_a_real_bug_finds_none(seed: int, template: Path) -> None:
     assert run_trial(seed, template.parent, template).violations == ()
 

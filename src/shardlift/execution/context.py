@@ -236,7 +236,7 @@ class StepContext:
             yield left_s
             await self.clock.sleep(min(pause_s, left_s))
             pause_s = min(pause_s * 1.5, pause_last_s)
-            left_s = timeout_s - (self.clock.elapsed_s() - start_s)
+            left_s = round(timeout_s - (self.clock.elapsed_s() - start_s), 6)  # no clock passes a rounding error
 
 
 Step = Callable[[StepContext], Awaitable[Outcome]]
