@@ -15,7 +15,7 @@ UV := $(BIN)/python tools/uv.py pip install --quiet --python $(LOWEST)/bin/pytho
 CORES := $(shell nproc 2>/dev/null || echo 2)
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-unit test-flows test-docs test-page docs pictures test-ssh test-long test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients test-lowest try-new-systems check serve sim bench-moves bench-api bench-check bench-check-url bench-hosts bench-downtime bench-many-hosts bench-large bench-pages bench-emulator bench-workers wheel bundle release-notes lock clean
+.PHONY: help setup demo test test-unit test-flows test-docs test-page docs pictures test-ssh test-long test-trials test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients test-lowest try-new-systems check serve sim bench-moves bench-api bench-check bench-check-url bench-hosts bench-downtime bench-many-hosts bench-large bench-pages bench-emulator bench-workers wheel bundle release-notes lock clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1|\2/p' Makefile | while IFS='|' read -r name text; do printf '%-22s %s\n' "$$name" "$$text"; done
@@ -70,9 +70,12 @@ test-ssh: $(STAMP) ## one real upgrade of three hosts over SSH by apt, with a cr
 	@$(PYTEST) tests/real/hosts -n 0 --timeout 3600 $(ARGS)
 
 test-long: ## all that make test, test-docs, test-page and test-ssh leave out: hours
-	@$(MAKE) --keep-going test-lowest test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients
+	@$(MAKE) --keep-going test-lowest test-trials test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients
 	@$(MAKE) sim SEEDS=2300
 	@$(MAKE) sim SEEDS=500 ARGS="--first 1000000"
+
+test-trials: $(STAMP) ## seeded trials find each planted bug, and generated requests get only documented answers
+	@$(PYTEST) tests/long/trials -n auto $(ARGS)
 
 test-alerts: $(STAMP) ## each alert fires when a simulated upgrade gets into its state, and no other alert does
 	@$(PYTEST) tests/long/alerts -n auto $(ARGS)
