@@ -61,7 +61,8 @@ async def test_all_is_kept_before_a_node_changes_and_all_have_changed_before_one
 async def test_one_node_is_upgraded_although_its_replicas_have_no_place(fast_home: Path) -> None:
     async with open_lab(fast_home, nodes=1, replicas=0) as lab:
         lab.world.put_index_setting("index-0", "index.number_of_replicas", "1")
-        await lab.finish(await submit(lab))
+        task = await lab.finish(await submit(lab))
+        assert task.steps[SubStep.CLUSTER_REJOIN].evidence["status"] == "yellow"
 
 
 async def test_a_worker_of_an_earlier_release_finds_no_batches_to_roll(lab: Lab) -> None:

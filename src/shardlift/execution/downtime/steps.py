@@ -10,6 +10,7 @@ from shardlift.execution.context import Outcome, Step, StepContext, StepFailedEr
 from shardlift.execution.downtime.rejoin import Rejoin
 from shardlift.execution.downtime.state import Downtime
 from shardlift.execution.host_work import host_work
+from shardlift.execution.nodes.resume_state import identity_in
 from shardlift.execution.steps.allocation_hold import allocation_hold
 from shardlift.execution.steps.node_shutdown import require_means, snapshots_end
 from shardlift.execution.steps.safety_check import safety_check
@@ -19,7 +20,6 @@ from shardlift.model import Kept, SubStep
 from shardlift.text.readable import size, some
 
 _KEPT_BYTES = "kept_bytes"
-_IDENTITY = ("ephemeral_id", "node_id", "version")
 
 
 class DowntimeSteps:
@@ -55,10 +55,7 @@ class DowntimeSteps:
         async def unless_down(ctx: StepContext) -> Outcome:
             if await self._downtime.in_service():
                 return await work(ctx)
-            known = ctx.evidence_of(step)
-            return Outcome(
-                "Not needed: the downtime has begun.", {key: known[key] for key in _IDENTITY if key in known}
-            )
+            return Outcome("Not needed: the downtime has begun.", identity_in(ctx.evidence_of(step)))
 
         return unless_down
 

@@ -11,7 +11,7 @@ A half-upgraded node that is down, or not in the cluster, has nothing to protect
 
 from __future__ import annotations
 
-from collections.abc import MutableMapping
+from collections.abc import Mapping, MutableMapping
 from dataclasses import dataclass, field, replace
 
 import structlog
@@ -28,6 +28,11 @@ _log = structlog.get_logger(__name__)
 _IDENTITY = ("ephemeral_id", "node_id", "version")
 
 Rows = MutableMapping[tuple[str, int], StepRow]
+
+
+def identity_in(evidence: Mapping[str, object]) -> dict[str, object]:
+    """Return what a skipped sub-step must keep of its earlier evidence."""
+    return {key: evidence[key] for key in _IDENTITY if key in evidence}
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,10 +100,9 @@ class ResumeState:
             return None
         if await self.runs(name) and await self._in_cluster(name):
             return None
-        known = self.rows[name, step].evidence
         return Outcome(
             "Not needed: the node is half-upgraded, and it is down or not in the cluster.",
-            {key: known[key] for key in _IDENTITY if key in known},
+            identity_in(self.rows[name, step].evidence),
         )
 
     def remedy(self, name: str, step: SubStep) -> str:
