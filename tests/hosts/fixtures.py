@@ -14,6 +14,7 @@ import pytest
 from tests.hosts.books import HOSTS, Books, clear_spare, create, install, open_books
 from tests.hosts.packages import fakes, prepare_all
 from tests.hosts.rack import Rack, own_rack, temporary_rack
+from tests.hosts.shop import patch_release
 from tests.hosts.small import open_small_books
 from tests.hosts.upgrades import adopt, log_in
 from tests.support import needs
@@ -25,6 +26,7 @@ def running_rack(*, full: bool = True) -> Iterator[Rack]:
     needs.root()
     if full:  # the network of the hosts leads nowhere, so nothing can be downloaded there
         prepare_all()
+        patch_release()
     own = own_rack()
     if own.is_running:
         with own.network():

@@ -62,6 +62,7 @@ class Right(Enum):
     CHECK_BY_URL = Level.OWNER, "check by URL"
     ADOPT = Level.OWNER, "adopt, inspect and forget clusters"
     NAME_PROGRAMS = Level.OWNER, "name hosts, programs, scripts and hooks"
+    COMPARE = Level.OWNER, "compare answers, and see their values"
     ADD_IMAGES = Level.OWNER, "add images"
     MANAGE_MASTER_KEY = Level.OWNER, "manage the master key"
     # Not in the table: what only the process itself calls, and what has forgotten its right.

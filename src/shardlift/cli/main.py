@@ -34,6 +34,7 @@ _OBJECTS_FIRST, _OBJECTS_LATER = 500_000, 50_000  # new objects until the garbag
 COMMANDS = {
     "status": ("status.status", "How all clusters stand, or one."),
     "check": ("upgrades.check", "Whether a cluster can be upgraded, and the plan. Changes nothing."),
+    "compare": ("comparisons.compare", "Whether a new version gives the same answers, on a copy of the data."),
     "upgrade": ("upgrades.upgrade", "Upgrade all nodes of a cluster, once all checks have passed."),
     "task": ("tasks.app", "Follow, approve, reject, pause, retry, abort or roll back a task."),
     "route": ("upgrade_paths.app", "Upgrade paths: several upgrades in a row."),

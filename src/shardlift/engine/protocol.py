@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Collection, Mapping, Sequence
 from typing import Any, Protocol, Self
 
 from shardlift.model import (
@@ -25,6 +25,7 @@ from shardlift.model import (
     VotingSeen,
 )
 from shardlift.model.backups import Mount
+from shardlift.model.comparison import Described, Query
 from shardlift.model.restore import Contents, NameKind, RestoreOrder, RestoresSeen
 
 
@@ -112,6 +113,19 @@ class Restores(Protocol):
         """Return the privileges for restores and rollbacks that the login lacks, as far as the engine tells them."""
 
 
+class Samples(Protocol):
+    """What a comparison reads of one cluster. Each method raises EngineError as those of `Engine`."""
+
+    def described(self, names: Sequence[str]) -> AsyncIterator[Described]:
+        """Yield those of these indices that exist. It reads a few at a time."""
+
+    def documents(self, index: str) -> AsyncGenerator[list[dict[str, Any]]]:
+        """Yield the documents of the index as hits of a search, about 1 MiB at a time. The caller closes it."""
+
+    async def searches(self) -> list[Query]:
+        """Return the searches that run in this moment, in the engine's words."""
+
+
 class Engine(Protocol):
     """One cluster. Any of its nodes can answer.
 
@@ -121,6 +135,7 @@ class Engine(Protocol):
 
     indices: Indices
     restores: Restores
+    samples: Samples | None = None  # a simulated cluster has no documents
 
     async def observe(self, *, readiness: bool = False, backups: bool = False) -> Observation:
         """Read everything that the rules need. This takes about ten calls, so do not poll it.

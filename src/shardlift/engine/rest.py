@@ -19,6 +19,7 @@ from shardlift.engine.indices import RestIndices
 from shardlift.engine.protocol import Engine
 from shardlift.engine.readiness import lasting_searches, read_readiness, templates
 from shardlift.engine.restores import RestRestores
+from shardlift.engine.samples import RestSamples
 from shardlift.engine.snapshots import RestSnapshots
 from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError, SameNameError
@@ -74,6 +75,7 @@ class RestEngine(RestSnapshots, Engine):
         self._transport = transport
         self.indices: RestIndices = RestIndices(transport)
         self.restores: RestRestores = RestRestores(self._ask, self._closed_count)
+        self.samples: RestSamples = RestSamples(transport)
         self.refused: list[str] = []
         self._with_state: bool | None = None
         self._closed_have_shards = False  # once true, it stays so, because nodes are only upgraded

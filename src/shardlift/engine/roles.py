@@ -68,13 +68,32 @@ _OPENSEARCH_WAY_BACK: _Role = {
 }
 
 
+# A comparison reads a sample of each index that no snapshot gives it.
+_SAMPLES: Mapping[EngineKind, _Role] = {
+    EngineKind.OPENSEARCH: {
+        "cluster_permissions": ["indices:data/read/scroll*"],
+        "index_permissions": [{"index_patterns": ["*"], "allowed_actions": ["indices:data/read/search"]}],
+    },
+    EngineKind.ELASTICSEARCH: {"cluster": [], "indices": [{"names": ["*"], "privileges": ["read"]}]},
+}
+
+
+def comparison_role(engine: EngineKind) -> dict[str, object]:
+    """Return what a comparison needs beside the role that reads: it may read all documents."""
+    return dict(_SAMPLES[engine])
+
+
 def way_back_role(engine: EngineKind) -> dict[str, object] | None:
     """Return what restores and rollbacks need beside the role for upgrades. None: that role allows both."""
     return dict(_OPENSEARCH_WAY_BACK) if engine is EngineKind.OPENSEARCH else None
 
 
-def role_of(engine: EngineKind, *, upgrades: bool = False) -> dict[str, object]:
-    """Return the role as the engine's security API expects it. `upgrades`: it may also upgrade the cluster."""
+def role_of(engine: EngineKind, *, upgrades: bool = False, samples: bool = False) -> dict[str, object]:
+    """Return the role as the engine's security API expects it.
+
+    `upgrades`: it may also upgrade the cluster. `samples`: it includes the `comparison_role`.
+    """
     opensearch = engine is EngineKind.OPENSEARCH
     role, more = (_OPENSEARCH, _OPENSEARCH_UPGRADE) if opensearch else (_ELASTICSEARCH, _ELASTICSEARCH_UPGRADE)
-    return {key: [*values, *more[key]] for key, values in role.items()} if upgrades else dict(role)
+    parts = [role, *[more] * upgrades, *[_SAMPLES[engine]] * samples]
+    return {key: [one for part in parts for one in part[key]] for key in role}

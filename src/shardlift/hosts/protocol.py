@@ -16,6 +16,7 @@ from typing import Protocol, TypeVar, cast
 from shardlift.errors import DriverError
 from shardlift.hosts.at_once import on_each
 from shardlift.model import Finding, ForcedZones, HostReport, Image, NewHost, Node, NodeSeen, PluginSeen
+from shardlift.model.comparison import Reply, Request, Room
 from shardlift.system.program import Ended
 
 
@@ -108,6 +109,36 @@ class Foreseen:
     arriving: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
 
+class Sandbox(ABC):
+    """A single engine on the host of a node, with its plugins and word lists. Only `ask` reaches it.
+
+    All methods raise DriverError. No error has a value of a request or of its answer.
+    """
+
+    @abstractmethod
+    async def room(self) -> Room:
+        """Return what the host has for it. Changes nothing."""
+
+    @abstractmethod
+    async def bring(self, image: Image) -> None:
+        """Bring a release to the host, unless the node has it."""
+
+    @abstractmethod
+    async def start(self, release: str, *, heap_mib: int, deadline_s: int, keeps_data: bool) -> str | None:
+        """Start it, and wait for HTTP. Return the engine's words if it refuses to start. An earlier one is killed.
+
+        After `deadline_s` without `ask`, the host deletes it with its data.
+        """
+
+    @abstractmethod
+    async def ask(self, requests: Sequence[Request], *, each_s: int) -> list[Reply]:
+        """Send the requests one after the other. None at all only renew the deadline."""
+
+    @abstractmethod
+    async def remove(self, *, tidy: bool) -> None:
+        """Delete it with its data. `tidy`: also the releases and the agent that Shardlift has brought."""
+
+
 class Hosts(ABC):
     """What Shardlift can ask about the hosts of any cluster. All methods raise DriverError with cause and remedy.
 
@@ -163,6 +194,10 @@ class Hosts(ABC):
     @abstractmethod
     async def survey(self, node: Node, host: str) -> NewHost:
         """Return what the node would find on another host. Raises DriverError if it cannot move there."""
+
+    def sandbox(self, node: Node, *, key: str) -> Sandbox:
+        """Return the sandbox of a comparison on the host of this node. It needs `inspects`."""
+        raise DriverError("the hosts of this cluster have no sandbox", remedy="adopt it with --ssh")
 
     async def tidy(self, *, key: str, hosts: Collection[str] = ()) -> None:
         """Remove all that calls with this key have left on the hosts. The task has ended.

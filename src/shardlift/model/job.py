@@ -8,6 +8,7 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any
 
+from shardlift.model.comparison import Comparison
 from shardlift.model.reindexing import Rebuild
 from shardlift.model.requests import UpgradeRequest
 from shardlift.model.task import TaskStatus
@@ -16,14 +17,18 @@ from shardlift.model.wait import Wait, WaitKind
 
 
 class JobKind(StrEnum):
-    """UPGRADE: an upgrade path, also one of a group. REINDEX: indices that a person has agreed to rebuild."""
+    """UPGRADE: an upgrade path, also one of a group. REINDEX: indices that a person has agreed to rebuild.
+
+    COMPARE: the answers of two versions, in a sandbox.
+    """
 
     UPGRADE = "UPGRADE"
     REINDEX = "REINDEX"
+    COMPARE = "COMPARE"
 
 
 class JobStatus(StrEnum):
-    """A job is RUNNING also while it waits. Only a REINDEX job fails: an UPGRADE job waits for a person instead."""
+    """A job is RUNNING also while it waits. An UPGRADE job never fails: it waits for a person instead."""
 
     RUNNING = "RUNNING"
     SUCCESS = "SUCCESS"
@@ -48,9 +53,9 @@ class Job:
     `rebuilds`: the indices that it has begun to rebuild, or is about to. `reindex`: it may rebuild indices between two
     hops. `snapshot`: it takes one before the first hop. `after`: the job of its group that must succeed first.
     `group_id`: the same for all jobs that were stored together; None for one that began with its first task.
-    `aborting`: it was aborted or has an `error`, and only runs until all indices accept writes again.
-    `waits.until`: when the runner tries again. `progress`: `stage`, `done_documents` and `total_documents`.
-    `act`: who asked, for the audit record of a failure.
+    `aborting`: it was aborted or has an `error`, and only runs until all indices accept writes again, or its sandbox
+    is gone. `waits.until`: when the runner tries again. `progress`: `stage`, and the counts of an `Operation`.
+    `act`: who asked, for the audit record of a failure. `worker`: the process that need not wait for `waits.until`.
     """
 
     id: str
@@ -74,6 +79,8 @@ class Job:
     error: Mapping[str, object] | None = None
     act: Mapping[str, Any] = field(default_factory=dict)
     ended_at: datetime | None = None
+    comparison: Comparison | None = None
+    worker: str | None = None
 
     @property
     def task_id(self) -> str | None:

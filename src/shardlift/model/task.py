@@ -215,6 +215,11 @@ class Task:
         return None if waits and waits.kind is WaitKind.APPROVAL and (self.approved or self.rejected) else waits
 
     @property
+    def may_go_on(self) -> bool:
+        """Return whether it needs what it has left on hosts. Someone may retry it as soon as it has failed."""
+        return self.status is TaskStatus.RUNNING or (self.status is TaskStatus.FAILED and not self.aborting)
+
+    @property
     def rejection_id(self) -> str:
         """Return the id of the task that takes its canary back. It is known before that task exists."""
         return str(uuid.uuid5(uuid.NAMESPACE_URL, f"shardlift:rejection:{self.id}"))

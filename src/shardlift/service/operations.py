@@ -1,7 +1,7 @@
 """Long work that goes on after its request was answered: new clusters, deletions, downloads.
 
 Operations live in the memory of the process that runs them. If that process ends, they end with it: they undo or leave
-what the next request for the same thing continues. Clients follow a REINDEX job as an operation, too.
+what the next request for the same thing continues. Clients follow a job that rebuilds or compares as an operation, too.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from shardlift.system.clock import Clock
 _RUNNING_MAX = 20
 _KEPT_MAX = 200
 _UNDONE_S = 150.0  # a job waits two minutes for a silent cluster
+_ACTIONS = {JobKind.REINDEX: "cluster.reindex", JobKind.COMPARE: "cluster.compare"}
 
 _log = structlog.get_logger(__name__)
 
@@ -47,8 +48,8 @@ class Operation:
     """What a client learns about the work. `subject` names its cluster or image, `stage` says what happens now.
 
     `done_bytes` and `total_bytes` are those of a download, None without one or if the size is unknown. `done_documents`
-    and `total_documents` are those of the index that is being rebuilt, None without one. `cluster_id` is that of a new
-    cluster, once it is complete.
+    and `total_documents` are those of the index that is being copied, and the queries those of a comparison.
+    `cluster_id` is that of a new cluster, once it is complete.
     """
 
     id: str
@@ -61,6 +62,8 @@ class Operation:
     total_bytes: int | None = None
     done_documents: int | None = None
     total_documents: int | None = None
+    done_queries: int | None = None
+    total_queries: int | None = None
     cluster_id: str | None = None
     ended_at: datetime | None = None
     error: ShardliftError | None = None
@@ -94,12 +97,12 @@ class Progress:
 
 
 def operation_of(job: Job, subject: str) -> Operation:
-    """Return a REINDEX job as clients see it. An aborted one has failed."""
+    """Return a job that rebuilds or compares as clients see it. An aborted one has failed."""
     progress: Mapping[str, Any] = job.progress
-    running = Operation(job.id, "cluster.reindex", subject, job.created_at, **progress)
+    running = Operation(job.id, _ACTIONS[job.kind], subject, job.created_at, **progress)
     if job.status is JobStatus.SUCCESS:
         return replace(running, status=OperationStatus.SUCCESS, ended_at=job.ended_at)
-    if job.status is JobStatus.RUNNING and job.error is None:
+    if job.status is JobStatus.RUNNING and (job.error is None or job.comparison):  # its sandbox must go first
         return running
     error = _aborted() if job.error is None else error_of(job.error)
     return replace(running, status=OperationStatus.FAILED, ended_at=job.ended_at, error=error)
@@ -164,7 +167,7 @@ class Operations:
 
     async def _of_job(self, job_id: str, wait_s: float) -> Operation:
         end_s, mark = self._clock.elapsed_s() + wait_s, None
-        while (job := await self._jobs.get(job_id)) is not None and job.kind is JobKind.REINDEX:
+        while (job := await self._jobs.get(job_id)) is not None and job.kind in _ACTIONS:
             found = operation_of(job, (await self._store.cluster(job.cluster_id)).name)
             if found.ended_at is not None or (left_s := end_s - self._clock.elapsed_s()) <= 0:
                 return found

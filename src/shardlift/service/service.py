@@ -62,6 +62,7 @@ from shardlift.service.clusters.spare_hosts import SpareHosts
 from shardlift.service.home.images import ImageFiles
 from shardlift.service.operations import Operation, Operations, Progress
 from shardlift.service.rights import permit_check, permit_policy, permit_values
+from shardlift.service.tasks.comparisons import Comparisons
 from shardlift.service.tasks.control import TaskControl
 from shardlift.service.tasks.groups import Groups
 from shardlift.service.tasks.node_work import NodeWork
@@ -158,6 +159,7 @@ class Service:
             self.store, backend, settings, clock, self.adoption, self.spare_hosts, self.admission
         )
         self.way_back = WayBack(self.store, backend, clock, self.leases.held)
+        self.comparisons = Comparisons(self.store, backend, clock, self.adoption, self.leases.owner)
         self.repairs = Repairs(self.store, backend, self.leases.held)
 
     @needs(Right.INTERNAL)
@@ -166,7 +168,8 @@ class Service:
         from shardlift.work.jobs import Jobs  # noqa: PLC0415 - slow to import, and most commands run no task
         from shardlift.work.runner import Runner  # noqa: PLC0415 - the same
 
-        jobs = Jobs(frozenset(kinds), JobStore(self.store.database), self.admission, self.snapshots, self.audit)
+        stored, private = JobStore(self.store.database), self.comparisons.private
+        jobs = Jobs(frozenset(kinds), stored, self.admission, self.snapshots, self.audit, private)
         parts = {"backend": self.backend, "settings": self.settings, "clock": self.clock, "jobs": jobs, **more}
         return Runner(self.store, self.leases, **parts)
 

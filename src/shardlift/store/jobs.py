@@ -13,11 +13,22 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import BusyError
 from shardlift.model import Rebuild, Task, TaskStatus, Wait
+from shardlift.model.comparison import Comparison
 from shardlift.model.job import Job, JobKind, JobStatus, LastHop
-from shardlift.store.codec import from_row, request_from, request_to_json, to_row, wait_from, wait_to_text
+from shardlift.store.codec import (
+    from_json,
+    from_row,
+    request_from,
+    request_to_json,
+    to_json,
+    to_row,
+    wait_from,
+    wait_to_text,
+)
 from shardlift.store.database import Database
 from shardlift.store.earlier_paths import move_routes
 from shardlift.store.journal import Journal
+from shardlift.store.leases import Lease
 from shardlift.store.store import busy, insert_task, require_available_in
 from shardlift.store.tables import job, route, task
 from shardlift.store.turns import ACTIVE_JOB, DUE_JOBS, due_values
@@ -56,6 +67,10 @@ class JobStore:
         of_cluster = () if cluster_id is None else (job.c.cluster_id == cluster_id,)
         return await self._selected(ACTIVE_JOB, job.c.kind == kind, *of_cluster)
 
+    async def active_on(self, cluster_id: str) -> tuple[Job, ...]:
+        """Return the same for one cluster, of all kinds."""
+        return await self._selected(ACTIVE_JOB, job.c.cluster_id == cluster_id)
+
     async def running(self, cluster_id: str) -> tuple[Job, ...]:
         """Return the cluster's jobs that have not ended."""
         return await self._selected(job.c.cluster_id == cluster_id, job.c.status == JobStatus.RUNNING)
@@ -68,13 +83,12 @@ class JobStore:
         """Return the jobs of a group in their order."""
         return (await self._selected(job.c.group_id == group_id))[::-1]
 
-    async def due(self, cluster_id: str, kinds: frozenset[JobKind], now: datetime) -> tuple[Job, ...]:
-        """Return the cluster's jobs that can advance now (`DUE_JOBS`), oldest first."""
-        query = _JOBS.where(job.c.id.in_(DUE_JOBS.with_only_columns(job.c.id).where(job.c.cluster_id == cluster_id)))
+    async def due(self, lease: Lease, kinds: frozenset[JobKind], now: datetime) -> tuple[Job, ...]:
+        """Return the jobs of the leased cluster that can advance now (`DUE_JOBS`), oldest first."""
+        due = DUE_JOBS.with_only_columns(job.c.id).where(job.c.cluster_id == lease.cluster_id)
+        query, values = _JOBS.where(job.c.id.in_(due)).order_by(job.c.sequence), due_values(now, kinds, lease.owner)
         async with self._database.read() as connection:
-            return tuple(
-                map(_job_from, await connection.execute(query.order_by(job.c.sequence), due_values(now, kinds)))
-            )
+            return tuple(map(_job_from, await connection.execute(query, values)))
 
     async def _selected(self, *where: ColumnElement[bool], limit: int | None = None) -> tuple[Job, ...]:
         query = _JOBS.where(*where).order_by(job.c.sequence.desc()).limit(limit)
@@ -88,9 +102,18 @@ class JobStore:
             await connection.execute(update(job).where(job.c.id == job_id).values(values))
 
     async def abort(self, job_id: str, at: datetime) -> None:
-        """Let the job begin nothing more. It ends at once, unless the runner must first allow writes to an index."""
+        """Let the job begin nothing more. It ends at once, unless the runner must first undo something."""
         async with self._database.write() as connection:
             await abort_job(connection, job_id, at)
+
+    async def give_way(self, cluster_id: str, at: datetime) -> bool:
+        """End the cluster's comparison for a task. Return whether one still has to remove its sandbox."""
+        found = [one for one in await self.running(cluster_id) if one.kind is JobKind.COMPARE]
+        for one in found:
+            values = {"aborting": True, "error": gave_way().as_dict(), "ended_at": at, **_NO_WAIT}
+            async with self._database.write() as connection:
+                await connection.execute(update(job).where(job.c.id == one.id, ACTIVE_JOB).values(values))
+        return bool(found)
 
     async def take_over_routes(self) -> None:
         """Turn the upgrade paths that an older server has stored meanwhile into jobs."""
@@ -119,6 +142,9 @@ class JobJournal(Journal):
         """Record the indices before the first one changes, and none afterwards. False if the job was aborted."""
         return await self._change(job_id, rebuilds=[asdict(one) for one in rebuilds])
 
+    async def job_compared(self, job_id: str, comparison: Comparison) -> None:
+        await self._change(job_id, comparison=to_json(comparison))
+
     async def begin_hop(self, of: Job, new: Task) -> None:
         """Store the task of the job's next hop. Raises BusyError if it has begun, the job has ended, or a task runs."""
         same = (job.c.id == of.id, ACTIVE_JOB, job.c.task_id.is_not_distinct_from(of.task_id))
@@ -132,7 +158,7 @@ class JobJournal(Journal):
             raise busy(new.cluster_id) from None
 
     async def job_failed(self, job_id: str, error: Mapping[str, object]) -> None:
-        """Record the failure. Like an aborted job, this one only runs until all indices accept writes again."""
+        """Record the failure. Like an aborted job, this one only runs until it has undone what it must."""
         await self._change(job_id, aborting=True, error=dict(error), ended_at=self.lease.clock.now())
 
     async def end_job(self, job_id: str, status: JobStatus) -> None:
@@ -150,13 +176,24 @@ class JobJournal(Journal):
 async def abort_job(connection: AsyncConnection, job_id: str, at: datetime) -> None:
     """See `JobStore.abort`."""
     mine = (job.c.id == job_id, ACTIVE_JOB)
-    rebuilds = await connection.scalar(select(job.c.rebuilds).where(*mine).with_for_update())
-    status = JobStatus.RUNNING if rebuilds else JobStatus.ABORTED
+    row = (await connection.execute(select(job.c.rebuilds, job.c.comparison).where(*mine).with_for_update())).first()
+    status = JobStatus.RUNNING if row and (row.rebuilds or row.comparison) else JobStatus.ABORTED
     await connection.execute(update(job).where(*mine).values(status=status, aborting=True, ended_at=at, **_NO_WAIT))
+
+
+def gave_way() -> BusyError:
+    return BusyError("the comparison has given way to a task", remedy="begin it again after that task")
 
 
 def occupied(kind: JobKind, cluster_id: str, name: str) -> BusyError:
     """Return the error for a cluster that has a job of this kind already."""
+    if kind is JobKind.COMPARE:
+        return BusyError(
+            f"another comparison runs on cluster {name}",
+            field="cluster",
+            value=cluster_id,
+            remedy="wait for its end; to stop it, use the page, or repeat its command and press Ctrl-C",
+        )
     if kind is JobKind.REINDEX:
         return BusyError(
             f"Shardlift rebuilds other indices of cluster {name} already",
@@ -175,14 +212,16 @@ def occupied(kind: JobKind, cluster_id: str, name: str) -> BusyError:
 async def _insert(connection: AsyncConnection, new: Job) -> None:
     await require_available_in(connection, new.cluster_id)
     running = select(task.c.id).where(task.c.cluster_id == new.cluster_id, task.c.status == TaskStatus.RUNNING)
-    if new.kind is JobKind.REINDEX and await connection.scalar(running) is not None:
+    if new.kind is not JobKind.UPGRADE and await connection.scalar(running) is not None:
         raise busy(new.cluster_id)
     rebuilds = [asdict(one) for one in new.rebuilds]
     values = to_row(job, new, request=request_to_json(new.request), rebuilds=rebuilds)
-    await connection.execute(insert(job).values(values | {"waiting_for": wait_to_text(new.waits)}))
+    values |= {"comparison": new.comparison and to_json(new.comparison), "waiting_for": wait_to_text(new.waits)}
+    await connection.execute(insert(job).values(values | {"look_at": new.waits and new.waits.until}))
 
 
 def _job_from(row: Row[Any]) -> Job:
     hop = None if row.hop_status is None else LastHop(TaskStatus(row.hop_status), row.hop_aborting, row.fail_message)
     waits = wait_from(row.waiting_for, row.look_at)
-    return from_row(Job, row, request=request_from(row.request), last_hop=hop, waits=waits)
+    comparison = row.comparison and from_json(Comparison, row.comparison)
+    return from_row(Job, row, request=request_from(row.request), last_hop=hop, waits=waits, comparison=comparison)

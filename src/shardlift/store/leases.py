@@ -149,7 +149,7 @@ class Leases:
     ) -> None:
         self._database = database
         self._clock = clock
-        self._owner = owner
+        self.owner = owner
         self._lease_s = lease_s
         self._renew_s = renew_s
         self._project_max = project_max
@@ -169,7 +169,7 @@ class Leases:
         While a task is paused or waits, its changes stay.
         """
         now = self._clock.now()
-        values = {**turn_time(now), **due_values(now, kinds), "project_max": self._project_max}
+        values = {**turn_time(now), **due_values(now, kinds, self.owner), "project_max": self._project_max}
         async with self._database.read(urgent=True) as connection:
             rows = (await connection.execute(self._with_work, values)).all()
         # Keep the sightings of other clusters: `claim` may wait for a dead owner's lease meanwhile.
@@ -202,7 +202,7 @@ class Leases:
                 update(cluster)
                 .where(cluster.c.id.in_(free))
                 .values(
-                    lease_owner=self._owner,
+                    lease_owner=self.owner,
                     lease_until=self._clock.now().timestamp() + self._lease_s,
                     epoch=cluster.c.epoch + 1,
                 )
@@ -210,7 +210,7 @@ class Leases:
         trusted_until_s = before_s + self._lease_s * _TRUSTED
         wait_s = 0.0 if self._database.shared else _TAKEOVER_WAIT_S
         return [
-            Lease(row.id, self._owner, row.epoch + 1, trusted_until_s, self._clock, wait_s if row.lease_until else 0.0)
+            Lease(row.id, self.owner, row.epoch + 1, trusted_until_s, self._clock, wait_s if row.lease_until else 0.0)
             for row in free.values()
         ]
 
@@ -239,7 +239,7 @@ class Leases:
     async def renew(self, *leases: Lease) -> None:
         """Extend the leases, all in one transaction. Marks those as lost whose row has another epoch or owner."""
         epochs = {lease.cluster_id: lease.epoch for lease in leases}
-        mine = (cluster.c.id.in_(epochs), cluster.c.lease_owner == self._owner)
+        mine = (cluster.c.id.in_(epochs), cluster.c.lease_owner == self.owner)
         # Read the clock before the write, so that a slow renewal does not make the leases look longer than they are.
         before_s = self._clock.elapsed_s()
         async with self._database.write(alone=False, urgent=True) as connection:

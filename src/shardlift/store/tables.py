@@ -320,6 +320,8 @@ job = Table(
     Column("act", JSON, nullable=False),
     Column("created_at", UtcTime, nullable=False),
     Column("ended_at", UtcTime),
+    Column("comparison", Text),
+    Column("worker", Text),
     Index("uq_job_running", "cluster_id", "kind", unique=True, sqlite_where=_ACTIVE, postgresql_where=_ACTIVE),
 )
 

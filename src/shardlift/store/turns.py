@@ -78,16 +78,17 @@ TURNS = _turns()
 ACTIVE_JOB = (job.c.status == "RUNNING") & ~job.c.aborting
 
 
-def due_values(now: datetime, kinds: Collection[str] | None) -> dict[str, object]:
+def due_values(now: datetime, kinds: Collection[str] | None, worker: str) -> dict[str, object]:
     """Return the parameters of all statements that contain `DUE_JOBS`. `kinds` None: no job is due."""
-    return {"now": now, "kinds": list(kinds or ()), "any_job": kinds is not None}
+    return {"now": now, "kinds": list(kinds or ()), "any_job": kinds is not None, "worker": worker}
 
 
 def _due_jobs() -> Select[Any]:
     """Select the cluster of each job that can advance now.
 
     Indices are rebuilt, or given back, before a task that has not begun. An upgrade path waits for each task, for the
-    retry of its own, for the job before it, and for its `look_at`.
+    retry of its own, for the job before it, and for its `look_at`. The `worker` of a comparison has its queries, and
+    comes first.
     """
     other, hop, before = task.alias(), task.alias(), job.alias()
     runs = select(other.c.id).where(other.c.cluster_id == job.c.cluster_id, other.c.status == "RUNNING")
@@ -95,7 +96,8 @@ def _due_jobs() -> Select[Any]:
     queued = select(before.c.id).where(before.c.id == job.c.after, before.c.status == "RUNNING", ~before.c.aborting)
     of_kind = job.c.kind.in_(bindparam("kinds", expanding=True))
     for_indices = (job.c.aborting & bindparam("any_job", type_=Boolean)) | (of_kind & (job.c.kind == "REINDEX"))
-    free = (job.c.look_at.is_(None) | (job.c.look_at <= _NOW)) & ~runs.exists() & ~failed.exists() & ~queued.exists()
+    in_time = job.c.look_at.is_(None) | (job.c.look_at <= _NOW) | (job.c.worker == bindparam("worker"))
+    free = in_time & ~runs.exists() & ~failed.exists() & ~queued.exists()
     first = for_indices & ~runs.where(~other.c.at_rest).exists()
     return select(job.c.cluster_id).where(job.c.status == "RUNNING", first | (of_kind & free))
 

@@ -15,6 +15,7 @@ from shardlift.summary.failure import cause_of
 from shardlift.summary.kept_files import ways
 from shardlift.summary.of_check import move_verdict, upgrade_verdict
 from shardlift.summary.of_cluster import idle_summary, path_summary, too_old, trouble_summary
+from shardlift.summary.of_comparison import last_comparison
 from shardlift.summary.of_task import task_summary
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
@@ -80,6 +81,9 @@ async def of_upgrade_check(
         last = (await service.newest_tasks([cluster.id])).get(cluster.id)
         causes = {row.node: cause_of(row) for row in (last.steps if last else ()) if row.status is StepStatus.FAILED}
     needs, now = costs(cluster, hops, await usual_restart_s(service, cluster)), service.clock.now()
+    if service.backend.hosts(cluster).inspects:
+        first = service.backend.target(cluster, hops[0].image_id)
+        needs = (*needs, last_comparison(cluster, first, await service.comparisons.latest(cluster), now))
     return upgrade_verdict(cluster, goal, hops, now, needs, snapshot=snapshot, named=named, causes=causes)
 
 

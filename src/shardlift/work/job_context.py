@@ -11,6 +11,7 @@ from shardlift.model import Cluster, Image, Wait, WaitKind
 from shardlift.model.job import Job
 from shardlift.store.jobs import JobJournal, JobStore
 from shardlift.work.admission import Admission
+from shardlift.work.comparison.private import Private
 from shardlift.work.snapshots import Snapshots
 
 AGAIN_S = 30.0
@@ -28,6 +29,7 @@ class JobContext:
     jobs: JobStore
     admission: Admission
     snapshots: Snapshots
+    private: Private
 
     def in_s(self, seconds: float) -> datetime:
         return self.admission.clock.now() + timedelta(seconds=seconds)

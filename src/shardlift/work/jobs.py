@@ -20,6 +20,8 @@ from shardlift.store.database import StoreError
 from shardlift.store.jobs import JobJournal, JobStore
 from shardlift.store.leases import Lease
 from shardlift.work.admission import Admission
+from shardlift.work.comparison.private import Private
+from shardlift.work.comparison.stage import compare, remove_sandbox
 from shardlift.work.job_context import AGAIN_S, JobContext
 from shardlift.work.old_indices import give_up_rebuilds, old_indices, rebuild_indices
 from shardlift.work.snapshots import Snapshots
@@ -28,6 +30,7 @@ from shardlift.work.stages import its_turn, last_hop, next_hop, snapshot_first
 STAGES: Mapping[JobKind, tuple[Callable[[JobContext, Job], Awaitable[Wait | None]], ...]] = {
     JobKind.UPGRADE: (its_turn, last_hop, snapshot_first, old_indices, next_hop),
     JobKind.REINDEX: (rebuild_indices,),
+    JobKind.COMPARE: (compare,),
 }
 
 _log = structlog.get_logger(__name__)
@@ -42,14 +45,16 @@ class Jobs:
     admission: Admission
     snapshots: Snapshots
     audit: Audit
+    private: Private
 
     async def advance_due(self, lease: Lease, kind: JobKind) -> None:
         """Advance the jobs of this kind that are due on the leased cluster."""
         store, clock = self.admission.store, self.admission.clock
-        for job in await self.stored.due(lease.cluster_id, self.kinds, clock.now()):
+        for job in await self.stored.due(lease, self.kinds, clock.now()):
             if job.kind is kind:
                 journal, cluster = JobJournal(store.database, lease), await store.cluster(job.cluster_id)
-                await self._advance(JobContext(cluster, journal, self.stored, self.admission, self.snapshots), job)
+                parts = (self.stored, self.admission, self.snapshots, self.private)
+                await self._advance(JobContext(cluster, journal, *parts), job)
 
     async def _advance(self, ctx: JobContext, job: Job) -> None:
         if job.aborting:
@@ -69,7 +74,7 @@ class Jobs:
         return None
 
     async def _fail(self, ctx: JobContext, job: Job, failure: Exception) -> None:
-        """End a REINDEX job. An upgrade path tries again, because only a person ends it."""
+        """End the job. An upgrade path tries again, because only a person ends it."""
         if isinstance(failure, ShardliftError):
             error = failure
         else:
@@ -84,7 +89,7 @@ class Jobs:
 
     async def _give_up(self, ctx: JobContext, job: Job) -> None:
         """End the job once all its indices accept writes. If the cluster refuses that, the runner tries again."""
-        await give_up_rebuilds(ctx, job)
+        await (remove_sandbox if job.kind is JobKind.COMPARE else give_up_rebuilds)(ctx, job)
         if not job.error:
             await self._record(job, ShardliftError.code)
         await _end(ctx, job, JobStatus.FAILED if job.error else JobStatus.ABORTED)

@@ -192,7 +192,7 @@ class Runner:
     async def _work_with_jobs(self, lease: Lease, jobs: Jobs) -> None:
         """Rebuild indices before a task, because they refuse writes meanwhile. Begin a hop after all other work.
 
-        The lease ends afterwards, so the task of that hop waits for its turn like any other.
+        The lease ends afterwards, so the task of that hop waits for its turn like any other. A comparison comes last.
         """
         await jobs.advance_due(lease, JobKind.REINDEX)
         try:
@@ -202,6 +202,7 @@ class Runner:
             await jobs.advance_due(lease, JobKind.UPGRADE)  # it ends, or its rules say what is in the way
             raise
         await jobs.advance_due(lease, JobKind.UPGRADE)
+        await jobs.advance_due(lease, JobKind.COMPARE)
 
     async def _work(self, lease: Lease) -> None:
         """Run the cluster's unfinished tasks, and revert the changes that ended ones have left."""
@@ -282,7 +283,7 @@ class Runner:
         """
         for change in await UndoLog(journal, engine, "").spares():
             task = await self._store.task(change.task_id)
-            if _may_be_retried(task):
+            if task.may_go_on:
                 continue
             left = await TaskEnd(TaskRun(await self._context(cluster, journal, engine, task), task)).end_spares()
             if left:
@@ -294,7 +295,7 @@ class Runner:
         changes = await UndoLog(journal, engine, "").on_hosts()
         for task_id in dict.fromkeys(change.task_id for change in changes):
             task = await self._store.task(task_id)
-            if task_id == changes[0].task_id and _may_be_retried(task):
+            if task_id == changes[0].task_id and task.may_go_on:
                 continue
             if task.kind is TaskKind.REJECTING and task.plan.undoes:  # it has taken over the files of its upgrade
                 await self._backend.hosts(cluster).tidy(key=task.plan.undoes)
@@ -333,8 +334,3 @@ class Runner:
             self._observer(event)
 
         return observe
-
-
-def _may_be_retried(task: Task) -> bool:
-    """Whether the task needs what it has left. Someone may retry it as soon as it has failed."""
-    return task.status is TaskStatus.RUNNING or (task.status is TaskStatus.FAILED and not task.aborting)

@@ -105,17 +105,21 @@ def role(
     upgrade: Annotated[
         bool, typer.Option("--upgrade", help="Also the rights for upgrades, rollbacks and restores.")
     ] = False,
+    compare: Annotated[
+        bool, typer.Option("--compare", help="Also the right to read documents, for the samples of a comparison.")
+    ] = False,
     as_json: AsJson = False,
 ) -> None:
     """Print the smallest role with which `shardlift check URL` can read a secured cluster, ready to paste."""
-    from shardlift.engine.roles import role_of, way_back_role  # noqa: PLC0415 - only this command needs it
+    from shardlift.engine.roles import comparison_role, role_of, way_back_role  # noqa: PLC0415 - rarely needed
 
     found = role_of(engine, upgrades=upgrade)
     if as_json:
-        print_json(found)
+        print_json(role_of(engine, upgrades=upgrade, samples=compare))
         return
     further = way_back_role(engine) if upgrade else None
     roles = {"shardlift": found} | ({} if further is None else {"shardlift_way_back": further})
+    roles |= {"shardlift_compare": comparison_role(engine)} if compare else {}
     if engine is EngineKind.OPENSEARCH:
         put_role = "PUT _plugins/_security/api/roles/{}"
         put_user, key = "PUT _plugins/_security/api/internalusers/shardlift", "opendistro_security_roles"
@@ -126,6 +130,8 @@ def role(
     sys.stdout.write(f"{put_user}\n{json.dumps({'password': 'CHOOSE-ONE', key: [*roles]})}\n")
     if further is not None:
         say("only restores and rollbacks need the role shardlift_way_back, which may also write documents")
+    if upgrade and not compare:
+        say("without a snapshot, `shardlift compare` must also read documents: --compare adds that role")
 
 
 @app.command("list")

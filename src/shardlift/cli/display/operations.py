@@ -1,4 +1,4 @@
-"""Long work of the application, followed to its end: new clusters, deletions, downloads and rebuilt indices."""
+"""Long work of the application, followed to its end, such as a download or a comparison."""
 
 from __future__ import annotations
 
@@ -43,13 +43,13 @@ def _draw(sheet: Sheet, operation: Document, begun_s: float) -> None:
 
 
 def _counted(operation: Document) -> tuple[float | None, str]:
-    """Return the part that is done, None if the whole is unknown, and the same in bytes or documents."""
-    in_bytes = operation["done_bytes"] is not None
-    done, total = (operation[f"{one}_{'bytes' if in_bytes else 'documents'}"] for one in ("done", "total"))
-    if done is None:
+    """Return the part that is done, None if the whole is unknown, and the same in words."""
+    unit = next((one for one in ("bytes", "documents", "queries") if operation.get(f"done_{one}") is not None), None)
+    if unit is None:
         return None, ""
+    in_bytes, done, total = unit == "bytes", operation[f"done_{unit}"], operation[f"total_{unit}"]
     amount = " of ".join(size(one) if in_bytes else f"{one:,}" for one in ((done, total) if total else (done,)))
-    return done / total if total else None, amount if in_bytes else f"{amount} documents"
+    return done / total if total else None, amount if in_bytes else f"{amount} {unit}"
 
 
 def pull_for(client: Client, cluster: str, image: str) -> None:

@@ -27,7 +27,7 @@ _REHEARSED_S = 660.0  # the agent waits 300 s for another one, unpacks a package
 _UPLOAD = """umask 077 && mkdir -p "${1%/*}" && cat >"$1.new" || exit
 test "$(sha256sum <"$1.new" | cut -c 1-64)" = "$2" && mv "$1.new" "$1" || exit 1"""
 _PARTS = """head files arguments unit next_start packages configuration guard installation moves spare settle
-    kept kept_release metadata rehearsal main"""
+    kept kept_release metadata rehearsal sandbox main"""
 _NOTE_LINE_MAX = 2000  # as in shell/guard.sh
 _SECONDS = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
@@ -135,7 +135,7 @@ class HostAgent(MoveAgent):
         `metadata`: it gets a fresh copy of the node's metadata. Otherwise its data folders are empty.
         """
         words = ("rehearse", unit, package, version, "yes" if metadata else "no")
-        answer = Answer(await self._call(*words, stdin=_archive(files), timeout_s=_REHEARSED_S))
+        answer = Answer(await self._call(*words, stdin=archive_of(files), timeout_s=_REHEARSED_S))
         return Rehearsal(
             starts={"yes": True, "no": False}.get(answer.text("starts")),
             cause=answer.text("cause"),
@@ -146,6 +146,10 @@ class HostAgent(MoveAgent):
             start_s=number(answer.text("seconds")),
             start_limit_s=_seconds(answer.text("start_limit")),
         )
+
+    async def relay(self, *words: str, stdin: bytes, timeout_s: float) -> bytes:
+        """Run a verb of the sandbox, and return all that it prints."""
+        return await self._call(*words, stdin=stdin, timeout_s=timeout_s)
 
     async def staged(self, package: str, version: str) -> frozenset[str]:
         """Return which files of this release are staged, as `receive` names them."""
@@ -263,7 +267,7 @@ def _plain(line: str) -> str:
     return text.rstrip("\\ ")
 
 
-def _archive(files: Mapping[str, bytes]) -> bytes:
+def archive_of(files: Mapping[str, bytes]) -> bytes:
     """Return the files as a tar archive, or nothing without files."""
     if not files:
         return b""

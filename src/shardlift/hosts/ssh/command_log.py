@@ -9,8 +9,8 @@ from logging.handlers import RotatingFileHandler
 from pathlib import Path
 
 _BYTES_MAX = 10 * 2**20  # then the file becomes the old one, and the old one goes
-# Shardlift repeats these questions several times a second, and they change nothing.
-_QUESTIONS = frozenset({"version", "process", "installing", "staged"})
+# Shardlift repeats these questions several times a second, and they change nothing of a node.
+_QUESTIONS = frozenset({"version", "process", "installing", "staged", "ask"})
 
 
 class CommandLog:

@@ -24,8 +24,9 @@ from shardlift.hosts.configuration.jvm_options import LOGGING, OPTIONS, with_def
 from shardlift.hosts.configuration.moved_settings import without_bootstrap
 from shardlift.hosts.configuration.translate import Release, translate_settings
 from shardlift.hosts.moving.transport_certificates import transport_certificates
-from shardlift.hosts.protocol import CannotRevertError, HostUnreachableError, ProcessSeen, Restored, Revertible
+from shardlift.hosts.protocol import CannotRevertError, HostUnreachableError, ProcessSeen, Restored, Revertible, Sandbox
 from shardlift.hosts.ssh.rehearsal import rehearsed
+from shardlift.hosts.ssh.sandbox import UnitSandbox
 from shardlift.images.archive import digest
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
@@ -106,10 +107,9 @@ class Units(AgentKeeper, Revertible):
 
     async def _rehearse(self, node: Node, report: HostReport, image: Image) -> Rehearsal:
         """Start a copy of the node with the image and with the files that Shardlift would give it."""
-        edited = (OPTIONS,) if f"{report.config}/{OPTIONS}" in report.edited else ()
-        keeps = _DEFAULTS if report.installed.kind == "archive" else edited
+        edited = [one.removeprefix(f"{report.config}/") for one in report.edited]
         try:
-            changes = await self._changes(node, image, keeps)
+            changes = await self._changes(node, image, _keeps(report.installed.kind, edited))
         except HostUnreachableError:
             raise
         except DriverError as error:  # only a person can decide what the file should say
@@ -121,6 +121,13 @@ class Units(AgentKeeper, Revertible):
             changes=tuple(note for change in changes.values() for note in change.notes),
             diffs=tuple(change.diff for change in changes.values() if change.diff),
         )
+
+    def sandbox(self, node: Node, *, key: str) -> Sandbox:
+        async def bring(image: Image, kind: str, edited: Collection[str]) -> dict[str, bytes]:
+            await self._bring(image, node)
+            return {name: one.content for name, one in (await self._changes(node, image, _keeps(kind, edited))).items()}
+
+        return UnitSandbox(self.agent_of(node.address), self.unit(node), key, bring)
 
     async def _changes(self, node: Node, image: Image, keeps: Collection[str]) -> dict[str, Change]:
         """Return the files that the node needs for the image, by their names, without those that stay.
@@ -427,6 +434,11 @@ class Units(AgentKeeper, Revertible):
                 remedy="run `shardlift cluster adopt` again, with --ssh",
             )
         return self._units[node.name]
+
+
+def _keeps(kind: str, edited: Collection[str]) -> tuple[str, ...]:
+    """Return the files with defaults that no package manager replaces."""
+    return _DEFAULTS if kind == "archive" else (OPTIONS,) * (OPTIONS in edited)
 
 
 def _release(image: Image) -> Release:

@@ -6,5 +6,6 @@ PARTS = tuple(
     for name in (
         "tasks", "status", "images", "clusters", "operations", "upgrade_paths", "existing", "moves", "reindexing",
         "snapshots", "projects", "keys", "page_links", "nodes", "events", "groups", "reports", "way_back",
+        "comparisons",
     )
 )  # fmt: skip

@@ -26,7 +26,7 @@ class OperationDocument(Document):
     """Work that a request began. Ask for it again until `status` is not RUNNING."""
 
     operation_id: str = Field(validation_alias="id", description="Operation id")
-    action: str = Field(description="cluster.create, cluster.delete, cluster.reindex or image.pull")
+    action: str = Field(description="cluster.create, cluster.delete, cluster.reindex, cluster.compare or image.pull")
     subject: str = Field(description="Name of the cluster, or the image")
     status: Literal["RUNNING", "SUCCESS", "FAILED"] = Field(description="How far it is")
     stage: str = Field(description="What happens now, or happened last")
@@ -34,6 +34,8 @@ class OperationDocument(Document):
     total_bytes: int | None = Field(description="Size of the download; null when unknown")
     done_documents: int | None = Field(description="Documents copied into a new index; null when none is rebuilt")
     total_documents: int | None = Field(description="Documents of the old index")
+    done_queries: int | None = Field(description="Queries that a version has answered; null unless it compares")
+    total_queries: int | None = Field(description="Queries that it gets")
     cluster_id: str | None = Field(description="Id of the new cluster, once it is complete")
     begun_at: Moment = Field(description="ISO 8601, UTC")
     ended_at: Moment | None = Field(description="ISO 8601, UTC; null while it runs")
@@ -52,7 +54,7 @@ async def show_operation(
         Annotated[int, Field(ge=0, le=60)], Whole, Query(description="Wait so many seconds for its end")
     ] = 0,
 ) -> OperationDocument:
-    """Only for administrators. Only the server that runs it knows an operation, unless it rebuilds indices."""
+    """Only for administrators. Only the server that runs it knows an operation, unless it rebuilds or compares."""
     operations = caller.service.operations
     found = await operations.show(operation_id)
     if wait_s > 0 and found.ended_at is None:

@@ -1,4 +1,4 @@
-"""The account of a task: what its page shows of it, and the report that the page and the native API give out."""
+"""What the page shows of a task or a comparison, and the reports on them that the page and the native API give out."""
 
 from __future__ import annotations
 
@@ -7,16 +7,20 @@ from dataclasses import dataclass
 from typing import Any
 
 from shardlift.hosts.kinds import kind_of
-from shardlift.model import Task
+from shardlift.model import Cluster, Task
+from shardlift.model.comparison import Example
 from shardlift.model.interruption import Interruption
+from shardlift.model.job import Job
 from shardlift.planning.estimates.first_estimate import batches_s
-from shardlift.server.web.render import as_file, shown
+from shardlift.server.web.render import Shown, as_file, shown
 from shardlift.server.web.views import history
 from shardlift.server.web.views.nodes import picture
+from shardlift.service.operations import operation_of
 from shardlift.service.service import Service
 from shardlift.store.journal import changes_of
 from shardlift.summary import standings, summaries
 from shardlift.summary.interruptions import interruptions_of, parts_by_node
+from shardlift.summary.of_comparison import places, standing_of
 from shardlift.summary.phase import Phase
 from shardlift.summary.standing import Standing
 
@@ -63,3 +67,14 @@ async def report_of(service: Service, task: Task) -> Report:
     values = await account(service, standing, standing.task or task)
     html = as_file(shown("history.html", **values, report=True))
     return Report(f"{standing.cluster.name}-{task.created_at:%Y-%m-%d}", html, values["interruptions"])
+
+
+def comparison_page(cluster: Cluster, job: Job, examples: Sequence[Example] | None, **more: object) -> Shown:
+    """Return the progress or the verdict of a comparison."""
+    operation = operation_of(job, cluster.name)
+    values = {"operation": operation, "summary": standing_of(job, operation), "examples": examples, "places": places}
+    return shown("comparison.html", cluster=cluster, job=job, **values, **more)
+
+
+def comparison_report(cluster: Cluster, job: Job, examples: Sequence[Example] | None) -> str:
+    return as_file(comparison_page(cluster, job, examples, may_act=False, report=True))

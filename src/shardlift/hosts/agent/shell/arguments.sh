@@ -65,6 +65,6 @@ valid_part() { case $1 in release | data) ;; *) wrong WHAT "$1" "say release or 
 
 valid_choice() { case $1 in yes | no) ;; *) wrong CHOICE "$1" "say yes or no" ;; esac }
 
-valid_count() { # LINES or PID
+valid_count() { # NAME VALUE
     case $2 in '' | *[!0-9]* | ??????????*) wrong "$1" "$2" "name a number" ;; esac
 }

@@ -385,6 +385,7 @@ tidy() {
     end_verb rehearse
     systemctl stop 'shardlift-rehearsal-*' 2>/dev/null # which removes its files
     rm -rf "$REHEARSAL"
+    sandbox_end
     test ! -d "$STATE/tasks" || rmdir "$STATE/tasks" 2>/dev/null || return 0 # another task needs the rest
     for unit in $(ls "$UNITS" | sed -n 's/\.service\.d$/.service/p'); do guard_off; done
     end_verb stage

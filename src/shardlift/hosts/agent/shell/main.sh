@@ -8,9 +8,15 @@ main() {
     verb=${1-}
     test $# = 0 || shift
     case $verb in
-    version | rehearse-network) count $# 0 ;;
+    version | rehearse-network | sandbox-end) count $# 0 ;;
     find) count $# 1 && valid_count PID "$1" ;;
     inspect | startable | process | installed | plugins | stop | kill | start | neighbours | footprint | keepable) count $# 1 && valid_unit "$1" ;;
+    sandbox-room) count $# 1 && valid_unit "$1" ;;
+    sandbox-start)
+        count $# 7 && valid_key "$1" && valid_unit "$2" && valid_package "$3" "$4"
+        valid_count MIB "$5" && valid_count SECONDS "$6" && valid_choice "$7"
+        ;;
+    ask) count $# 2 && valid_key "$1" && valid_count SECONDS "$2" ;;
     log) count $# 2 && valid_unit "$1" && valid_count LINES "$2" ;;
     stage | staged) count $# 2 && valid_package "$1" "$2" ;;
     receive) count $# 4 && valid_package "$1" "$2" && valid_file "$3" && valid_count PART "$4" ;;
@@ -58,6 +64,10 @@ main() {
     write) describe_folders && write_file "$4" ;;
     rehearse) rehearse "$4" ;;
     rehearse-network) rehearse_network ;;
+    sandbox-room) sandbox_room ;;
+    sandbox-start) sandbox_start "$5" "$6" "$7" ;;
+    sandbox-end) sandbox_end ;;
+    ask) ask "$2" ;;
     *) "$verb" ;;
     esac
 }

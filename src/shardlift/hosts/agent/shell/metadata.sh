@@ -43,13 +43,17 @@ in_data_copies() { # COMMAND: run it with each data folder, in the folder that t
     done
 }
 
-make_data_copies() { # empty ones; add them to binds
+make_data_copies() { # empty ones
     place=0
     for folder in $folders; do
         own=$REHEARSAL/data$((place += 1))
         mkdir -p "$own/logs" && : >"$own/$COPY_MARK" && chown "$user:$group" "$own/logs" "$own" || return
-        binds="$binds $own:$folder"
     done
+}
+
+bind_data_copies() { # add them to binds
+    place=0
+    for folder in $folders; do binds="$binds $REHEARSAL/data$((place += 1)):$folder"; done
 }
 
 empty_data_copy() { as_engine rm -rf _state nodes indices; }

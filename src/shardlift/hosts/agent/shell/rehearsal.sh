@@ -23,7 +23,7 @@ rehearsed() { # yes|no|unknown CAUSE: the answer
 
 available_kib() { awk '/^MemAvailable/ { print $2 }' /proc/meminfo; }
 
-rehearsal_possible() {
+rehearsal_possible() { # FOLDER: on the disk of its files
     for tool in flock ip nsenter openssl setpriv ss; do
         command -v $tool >/dev/null || rehearsed unknown "this host lacks the program $tool"
     done
@@ -32,7 +32,7 @@ rehearsal_possible() {
     done
     test "$(available_kib)" -gt $((REHEARSAL_MIB * 3072)) ||
         rehearsed unknown "a rehearsal needs $((REHEARSAL_MIB * 3)) MiB of free memory"
-    ! findmnt -no OPTIONS -T "$STATE" | grep -q noexec || rehearsed unknown "no program may run from the disk at $STATE"
+    ! findmnt -no OPTIONS -T "$1" | grep -q noexec || rehearsed unknown "no program may run from the disk at $STATE"
 }
 
 rehearse() { # yes|no: whether the copy gets the metadata
@@ -40,16 +40,37 @@ rehearse() { # yes|no: whether the copy gets the metadata
     folders=$(data_folders) metadata_bytes=0
     data=$(printf '%s\n' "$folders" | head -n 1)
     mkdir -p "$STATE"
-    rehearsal_possible
+    rehearsal_possible "$STATE"
     # One whose caller has left goes on. Its end would remove our files, and its success spares us the work.
     exec 7<"$STATE"
     flock -w $((REHEARSAL_SECONDS + 60)) 7 || fail "another rehearsal does not end on this host" "see which with ps, and end it"
     systemctl stop 'shardlift-rehearsal-*' 2>/dev/null # of an agent that was killed
     rm -rf "$REHEARSAL"
-    mkdir -p "$REHEARSAL/config"
+    mkdir -p "$REHEARSAL"
     trap 'systemctl stop "$copy" 2>/dev/null; rm -rf "$REHEARSAL" "/run/systemd/system/${rights-none}"' EXIT
     trap 'exit 1' HUP INT TERM PIPE
     copy=shardlift-rehearsal-$$.service network=shardlift-rehearsal-$$-network.service
+    lay_out_copy
+    check_rights
+    put start_limit "$(start_limit)"
+    make_data_copies || rehearsed unknown "the agent cannot write to $REHEARSAL"
+    bind_data_copies
+    test "$1" = no || fill_data_copies
+    heap_mib=$(copied_heap_mib)
+    readlink /proc/self/ns/net >"$REHEARSAL/outside"
+    ip -o address show scope global >"$REHEARSAL/addresses"
+    inputs=$(rehearsal_inputs 2>&1 | sha256sum)
+    ! is_rehearsed || { put earlier yes && rehearsed yes ''; }
+    rm -f "$REHEARSED-$unit"
+    copied_node >"$REHEARSAL/node"
+    copied_unit >"/run/systemd/system/$copy"
+    network_unit >"/run/systemd/system/$network"
+    systemctl start "$copy" 2>/dev/null # what it prints says more
+    watch_rehearsal
+}
+
+lay_out_copy() { # its release, its configuration with the files on standard input, and its unit; set binds and service
+    mkdir "$REHEARSAL/config"
     cat >"$REHEARSAL/replacements.tar"
     binds="$REHEARSAL/config:$conf"
     format=${kind%% *}
@@ -63,21 +84,6 @@ rehearse() { # yes|no: whether the copy gets the metadata
     copy_configuration || rehearsed unknown "the user $user cannot copy $conf"
     service=$(future_service)
     use_future_environment
-    check_rights
-    put start_limit "$(start_limit)"
-    make_data_copies || rehearsed unknown "the agent cannot write to $REHEARSAL"
-    test "$1" = no || fill_data_copies
-    heap_mib=$(copied_heap_mib)
-    readlink /proc/self/ns/net >"$REHEARSAL/outside"
-    ip -o address show scope global >"$REHEARSAL/addresses"
-    inputs=$(rehearsal_inputs 2>&1 | sha256sum)
-    ! is_rehearsed || { put earlier yes && rehearsed yes ''; }
-    rm -f "$REHEARSED-$unit"
-    copied_node >"$REHEARSAL/node"
-    copied_unit >"/run/systemd/system/$copy"
-    network_unit >"/run/systemd/system/$network"
-    systemctl start "$copy" 2>/dev/null # what it prints says more
-    watch_rehearsal
 }
 
 is_rehearsed() {
@@ -238,14 +244,19 @@ END
     for folder in $(repositories); do echo "    test ! -w $folder || refuse 'a read-only view of $folder'"; done
 }
 
+small_java() { # print the command for it. The copy needs less time if it neither touches its whole heap nor optimizes its code.
+    cat <<END
+export ${prefix}_JAVA_OPTS="\${${prefix}_JAVA_OPTS-} -Xms${heap_mib}m -Xmx${heap_mib}m -XX:-AlwaysPreTouch \\
+        -XX:TieredStopAtLevel=1 -XX:-HeapDumpOnOutOfMemoryError"
+END
+}
+
 copied_node() { # print the script that the service user runs in the sandbox
     cat <<END
 {
 $(check_sandbox)
     secret=\${${prefix}_KEYSTORE_PASSPHRASE_FILE:-/dev/null}
-    # The copy needs less time if it neither touches its whole heap nor optimizes its code.
-    export ${prefix}_JAVA_OPTS="\${${prefix}_JAVA_OPTS-} -Xms${heap_mib}m -Xmx${heap_mib}m -XX:-AlwaysPreTouch \\
-        -XX:TieredStopAtLevel=1 -XX:-HeapDumpOnOutOfMemoryError"
+    $(small_java)
     set -- -Epath.data=$(printf %s "$folders" | tr '\n' ,) -Epath.logs=$data/logs -Ecluster.name=rehearsal \\
         -Enode.name=rehearsal -Ediscovery.initial_state_timeout=3s
     first=cluster.initial_master_nodes
@@ -327,8 +338,7 @@ watch_rehearsal() { # until two ports listen and one answers; the transport port
         up=${up:-$seconds}
         test $((seconds - up)) -lt 15 || break # perhaps it requires a client's certificate
     done
-    grep -avE '^[[:space:]]+(at |\.\.\. |<<<)|\]\[(INFO|WARN|DEBUG) *\]|^For complete|^ERROR: .*(did not exit|died while)|^warning:|^WARNING:|^node ended|^ *$|<clinit>' \
-        "$REHEARSAL/out" 2>/dev/null | cut -c 1-400 | tail -n 15 >"$REHEARSAL/errors"
+    collect_errors
     test -n "$answer" || { test -n "$up" && ! has_ended; } || explain_rehearsal
     case $answer in *' 500 '*) rehearsed no "the node answers every request with $answer" ;; esac
     check_copied_heap
@@ -336,6 +346,11 @@ watch_rehearsal() { # until two ports listen and one answers; the transport port
     check_copied_certificates
     cat "$REHEARSAL/result" >"$REHEARSED-$unit"
     rehearsed yes ''
+}
+
+collect_errors() { # from what the copy has printed
+    grep -avE '^[[:space:]]+(at |\.\.\. |<<<)|\]\[(INFO|WARN|DEBUG) *\]|^For complete|^ERROR: .*(did not exit|died while)|^warning:|^WARNING:|^node ended|^ *$|<clinit>' \
+        "$REHEARSAL/out" 2>/dev/null | cut -c 1-400 | tail -n 15 >"$REHEARSAL/errors"
 }
 
 refused_index() { # print the exception that names an index, with its causes: the last one alone would name none
@@ -348,7 +363,7 @@ refused_index() { # print the exception that names an index, with its causes: th
 }
 
 explain_rehearsal() { # the copy did not open its ports: find the cause in what it printed
-    ! grep -aqE 'ended with 137$' "$REHEARSAL/out" || rehearsed unknown "the kernel killed the rehearsal for its memory"
+    ! grep -aqE 'ended with 137$' "$REHEARSAL/out" || rehearsed unknown "the kernel killed the copy of the node for its memory"
     ! grep -aqE 'java\.lang\.OutOfMemoryError' "$REHEARSAL/out" ||
         rehearsed unknown "the copy of the node ran out of memory, with a heap of $heap_mib MiB"
     lacks=$(sed -n 's/^no sandbox: //p' "$REHEARSAL/out")

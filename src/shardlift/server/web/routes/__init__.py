@@ -12,6 +12,7 @@ from shardlift.errors import NotPermittedError
 from shardlift.server.web.routes import (
     adding,
     clusters,
+    comparisons,
     entry,
     groups,
     jobs,
@@ -27,7 +28,21 @@ from shardlift.server.web.visitors import ForbiddenError
 
 PARTS = tuple(
     one.router
-    for one in (entry, sharing, overview, adding, groups, clusters, upgrades, node_work, tasks, way_back, jobs, records)
+    for one in (
+        entry,
+        sharing,
+        overview,
+        adding,
+        groups,
+        clusters,
+        upgrades,
+        node_work,
+        tasks,
+        way_back,
+        jobs,
+        records,
+        comparisons,
+    )
 )
 
 

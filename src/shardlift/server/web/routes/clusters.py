@@ -70,6 +70,7 @@ async def show_cluster(visit: Visit, name: str) -> Response:
             "may_act": visit.acts,
             "may_remove": visit.may(right_to_remove(cluster)),
             "is_owner": visit.may(Right.ADOPT),
+            "compares": visit.may(Right.COMPARE) and kind_of(cluster.driver).sited,
         }
         rows = node_rows(standing, survey, await standings.elected(service, standing))
         created = kind_of(cluster.driver).created

@@ -105,6 +105,7 @@ async def _values(visit: Visitor, standing: Standing, form: Form) -> dict[str, A
         "hops": hops,
         "may_act": visit.acts,
         "may_rebuild": visit.may(Right.REBUILD_INDICES),
+        "may_compare": visit.may(Right.COMPARE),
         "limits": LIMITS,
         "project": await visit.project_of(cluster),
     }

@@ -1,0 +1,165 @@
+"""The requests for a query, and what counts of their answers."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from http import HTTPStatus
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from shardlift.model.comparison import Query, Reply, Request
+
+_HITS_MAX, _PART_MAX = 1000, 200_000  # that an answer keeps: hits, and characters of a part
+# They differ between versions, and no client depends on them; or they repeat what the scores say.
+_NOISE = frozenset({"_type", "doc_count_error_upper_bound", "max_score", "_score", "score", "_ignored"})
+_OF_PLACE = frozenset({"_index", "_id", "sort", "_shard", "_node", "_explanation"})
+_OF_SANDBOX = ("circuit_breaking_exception", "rejected_execution", "task_cancelled_exception")
+_DECIDE_MATCHES = ("query", "min_score", "runtime_mappings")
+
+
+@dataclass(frozen=True, slots=True)
+class Hit:
+    """`id`: index and id. `content`: the rest of it, such as `highlight`, with a digest for `_source`."""
+
+    id: str
+    score: float | None
+    sort: tuple[Any, ...] | None
+    content: Mapping[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """`known` is false if the sandbox could not answer, or not in time. `error`: the engine's words for a failure.
+
+    `total` is a lower bound unless `exact`. `parts`: aggregations, suggestions and tokens.
+    """
+
+    known: bool = True
+    status: int = 0
+    error: str = ""
+    total: int | None = None
+    exact: bool = True
+    hits: tuple[Hit, ...] = ()
+    parts: Mapping[str, Any] = field(default_factory=dict)
+    warnings: frozenset[str] = frozenset()
+    took_ms: int | None = None
+
+    @property
+    def good(self) -> bool:
+        return self.known and not self.error
+
+    @property
+    def has_all_hits(self) -> bool:
+        return self.exact and self.total == len(self.hits)
+
+
+def path_of(query: Query, **more: str) -> str:
+    parts = (",".join(quote(one, safe="", errors="surrogatepass") for one in query.indices),)
+    rest = (quote(one, safe="", errors="surrogatepass") for one in query.endpoint)
+    params = urlencode({**query.params, **more}, errors="surrogatepass")
+    return f"/{'/'.join(filter(None, (*parts, *rest)))}{'?' * bool(params)}{params}"
+
+
+def request_of(query: Query, *, may_write: bool = False) -> Request:
+    """Return the request. Searches use GET, because a version without types would store a POST to `_doc/_search`.
+
+    Without `may_write`, the engine reads a document, and then refuses it because it has it already. That changes no
+    segment.
+    """
+    if query.writes:
+        return Request("PUT", path_of(query) if may_write else path_of(query, op_type="create"), query.body)
+    uncached = {"request_cache": "false"} if query.endpoint == ("_search",) else {}
+    return Request("GET", path_of(query, **uncached), query.body)
+
+
+def of_matches(query: Query, answer: Answer) -> Query | None:
+    """Return a query that sums up all matches of this one. None if the answer has them all, or if nothing can."""
+    body, params = query.body, {key: one for key, one in query.params.items() if key not in {"size", "from", "sort"}}
+    limited = "terminate_after" in body or "terminate_after" in params or "knn" in body
+    if not answer.good or answer.has_all_hits or query.volatile or limited or query.endpoint != ("_search",):
+        return None
+    if "query" not in body and "q" not in params:
+        return None
+    numbers = {"numbers": {"stats": {"field": "_seq_no"}}}
+    aggs = {"matches": {"filter": body.get("post_filter", {"match_all": {}}), "aggs": numbers}}
+    decisive = {key: body[key] for key in _DECIDE_MATCHES if key in body}
+    return replace(query, body={**decisive, "size": 0, "aggs": aggs}, params=params)
+
+
+def matches_in(answer: Answer) -> tuple[int, float] | None:
+    """Return the number of matches, and the sum of their sequence numbers, from the answer to `of_matches`."""
+    found = next(iter(answer.parts.get("aggregations", {}).values()), None) if answer.good else None
+    numbers = next((one for one in (found or {}).values() if isinstance(one, dict)), None)
+    return None if numbers is None else (numbers["count"], numbers["sum"])
+
+
+def answer_of(query: Query, reply: Reply) -> Answer:
+    """Return what counts of the reply."""
+    body, warnings = reply.body, frozenset(reply.warnings)
+    if not reply.status or not isinstance(body, dict) or body.get("timed_out"):
+        return Answer(known=False)
+    accepted = reply.status < HTTPStatus.MULTIPLE_CHOICES or (query.writes and reply.status == HTTPStatus.CONFLICT)
+    failures = body.get("_shards", {}).get("failures", ())
+    if not accepted or failures:
+        error = reason_of(failures[0].get("reason") if accepted else body.get("error")) or "no reason"
+        return Answer(not any(one in error for one in _OF_SANDBOX), reply.status, error, warnings=warnings)
+    hits = body.get("hits", {})
+    total = hits.get("total", body.get("count"))
+    return Answer(
+        status=reply.status,
+        total=total["value"] if isinstance(total, dict) else total,
+        exact=not isinstance(total, dict) or total["relation"] == "eq",
+        hits=tuple(map(_hit, hits.get("hits", ())[:_HITS_MAX])),
+        parts={name: _bounded(_plain(body[name])) for name in ("aggregations", "suggest", "tokens") if name in body},
+        warnings=warnings,
+        took_ms=body.get("took"),
+    )
+
+
+def reason_of(error: Any) -> str:
+    """Return the engine's words for an error: its root cause, and the innermost one if that says more.
+
+    The cause of a script's error can be any value that the script has read, so it is left out.
+    """
+    if not isinstance(error, dict):
+        return str(error or "")
+    root = next(iter(error.get("root_cause") or ()), error)
+    inner = error
+    while isinstance(inner.get("caused_by"), dict):
+        inner = inner["caused_by"]
+    said = f"{root.get('type')}: {root.get('reason')}"
+    silent = "script_exception" in json.dumps(error) or not inner.get("reason") or inner is error
+    return said if silent or inner["reason"] in said else f"{said}: {inner['reason']}"
+
+
+def _hit(hit: Mapping[str, Any]) -> Hit:
+    content = {key: _plain(one) for key, one in hit.items() if key not in _NOISE | _OF_PLACE | {"_source"}}
+    source = {"_source": _digest(hit["_source"])} if "_source" in hit else {}
+    sort = tuple(hit["sort"]) if "sort" in hit else None
+    return Hit(f"{hit.get('_index')}/{hit.get('_id')}", hit.get("_score"), sort, content | source)
+
+
+def _plain(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {
+            key: _digest(one) if key == "_source" else _plain(one) for key, one in value.items() if key not in _NOISE
+        }
+    return list(map(_plain, value)) if isinstance(value, list) else value
+
+
+def _bounded(part: Any) -> Any:
+    """Return a very large part with only the first items of its long lists."""
+    return part if len(json.dumps(part)) <= _PART_MAX else _shortened(part)
+
+
+def _shortened(value: Any, items: int = 20) -> Any:
+    if isinstance(value, dict):
+        return {key: _shortened(one) for key, one in value.items()}
+    return [*map(_shortened, value[:items]), *[len(value)] * (len(value) > items)] if isinstance(value, list) else value
+
+
+def _digest(value: Any) -> str:
+    return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:16]

@@ -1,0 +1,203 @@
+"""Which indices a comparison copies, with which settings, and whether a host has room for that."""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import json
+import re
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from shardlift.model import ClusterSettings, IndexSeen, Observation
+from shardlift.model.comparison import Described, Omitted, Room
+from shardlift.model.disk import free_at_low
+from shardlift.model.values.names import fits
+from shardlift.planning.advice.system_indices import is_system
+from shardlift.text.readable import size
+
+MIB = 1 << 20
+SAMPLE_BYTES, SAMPLE_DOCUMENTS = 64 * MIB, 20_000
+"""The most of one index that a sample has."""
+INDICES_MAX, _SHARDS_MAX, _DATA_MAX = 40, 200, 5 << 30
+_PACKAGE_BYTES = 3 << 30  # a vendor's package, and its files
+_HEAP_MIN_MIB, _HEAP_MAX_MIB, _MEMORY_PER_HEAP = 512, 1024, 3
+_KEPT_FREE = 0.02  # of the disk; beside the node's data, it is on top of what the low watermark keeps free
+_NAMES_MAX = 20
+_STREAM = re.compile(r"\.ds-(.{1,255}?)(?:-\d{4}\.\d\d\.\d\d)?-\d{6}")
+_OF_SHAPE = (
+    "index.analysis.",
+    "index.similarity.",
+    "index.codec",
+    "index.version.created",
+    "index.sort.",
+    "index.mode",
+)
+_OF_SAMPLE = (
+    "index.analysis.", "index.similarity.", "index.codec", "index.sort.", "index.mode", "index.mapping.", "index.max_",
+    "index.query.", "index.knn", "index.highlight.", "index.analyze.", "index.percolator.", "index.routing_path",
+    "index.time_series.",
+)  # fmt: skip
+# A merge between the two starts would change scores, and the order of equal hits.
+AT_REST: Mapping[str, object] = {
+    "index.number_of_replicas": 0,
+    "index.auto_expand_replicas": "false",
+    "index.merge.policy.segments_per_tier": 1000,
+    "index.merge.policy.deletes_pct_allowed": 50,
+    "index.translog.durability": "async",
+}
+NOT_RESTORED = (
+    "index.routing.allocation.*", "index.lifecycle.*", "index.blocks.*", "index.*index_state_management*",
+    "index.*_pipeline", "index.*slowlog*", "index.write.wait_for_active_shards", "index.number_of_search_replicas",
+)  # fmt: skip
+
+
+def heap_mib(room: Room) -> int:
+    """Return the heap of the sandbox. Its whole memory is at most half of what the host has free, if it can."""
+    return max(_HEAP_MIN_MIB, min(_HEAP_MAX_MIB, room.memory_bytes // MIB // (2 * _MEMORY_PER_HEAP)))
+
+
+def disk_for_data(room: Room, settings: ClusterSettings) -> int:
+    """Return the bytes that the copies may take. The node's disk stays below its low watermark."""
+    low = (free_at_low(settings, room.disk_bytes) or room.disk_bytes // 5) if room.beside_data else 0
+    return room.free_bytes - low - int(room.disk_bytes * _KEPT_FREE) - _PACKAGE_BYTES
+
+
+def lack_of(room: Room, settings: ClusterSettings) -> str:
+    """Return why the host has no room for a sandbox, empty if it has."""
+    if room.problem:
+        return room.problem
+    if room.memory_bytes < (needed := _HEAP_MIN_MIB * _MEMORY_PER_HEAP * MIB):
+        return f"it has {size(room.memory_bytes)} of free memory, and the sandbox needs {size(needed)}"
+    if (missing := 4 * SAMPLE_BYTES - disk_for_data(room, settings)) > 0:
+        mark = ", to stay below the low watermark of the node" * room.beside_data
+        return (
+            f"its disk at /var/lib has {size(room.free_bytes)} free, and the sandbox needs {size(missing)} more{mark}"
+        )
+    return ""
+
+
+def private(index: IndexSeen) -> bool:
+    """Whether the engine or a plugin keeps its data there. OpenSearch marks few of them, but all begin with a dot."""
+    return is_system(index) or _own_name(index.name).startswith(".")
+
+
+def _own_name(index: str) -> str:
+    """Return the name of the index's data stream, or else its own."""
+    found = _STREAM.fullmatch(index)
+    return found[1] if found else index
+
+
+@dataclass(slots=True)
+class Catalogue:
+    """The indices of a cluster that a comparison may copy. `shapes`: equal for indices that answer alike."""
+
+    shapes: dict[str, str] = field(default_factory=dict)
+    names: dict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
+
+    def add(self, index: Described) -> None:
+        settings = {key: value for key, value in index.settings.items() if key.startswith(_OF_SHAPE)}
+        mappings = {key: value for key, value in index.mappings.items() if key != "_meta"}
+        self.shapes[index.name] = hashlib.sha256(json.dumps([settings, mappings], sort_keys=True).encode()).hexdigest()
+        for name in (index.name, _own_name(index.name), *index.aliases):
+            self.names[name].add(index.name)
+
+    def meant(self, patterns: Sequence[str]) -> set[str]:
+        """Return the indices that these names of indices, aliases and data streams mean. No name means all."""
+        found: set[str] = set()
+        for pattern in patterns or ("*",):
+            plain = "*" if pattern == "_all" else pattern.removeprefix("-")
+            fitting = [one for one in self.names if fits(one, plain)] if "*" in plain else [plain]
+            indices = {index for name in fitting for index in self.names.get(name, ())}
+            found = found - indices if pattern.startswith("-") else found | indices
+        return found
+
+    def stand_ins(self, patterns: Sequence[str], copied: Collection[str]) -> tuple[str, ...]:
+        """Return the copied indices that a query of these names gets: its own, or else others of the same shape."""
+        meant = self.meant(patterns)
+        own = meant.intersection(copied)
+        lacking = {self.shapes[one] for one in meant} - {self.shapes[one] for one in own}
+        others = {self.shapes[one]: one for one in sorted(copied) if self.shapes[one] in lacking}
+        return tuple(sorted({*own, *others.values()}))
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """`whole`: they fit into the budget as a snapshot has them. `left_out`: why, by index."""
+
+    indices: tuple[str, ...]
+    whole: frozenset[str]
+    left_out: Mapping[str, str]
+
+
+def choose(
+    seen: Observation, catalogue: Catalogue, patterns: Sequence[str], asked: Collection[str], disk_bytes: int
+) -> Choice:
+    """Choose one index of each shape, or all of `patterns`. `asked`: those that the operator's queries name."""
+    sizes = defaultdict[str, int](int)
+    for copy in seen.shards:
+        sizes[copy.index] += (copy.size_bytes or 0) * copy.primary
+    meant = catalogue.meant(patterns)
+    left_out = {} if patterns else {one.name: why for one in seen.indices if (why := unusable(one))}
+    groups = defaultdict[str, list[str]](list)
+    for name in sorted(meant, reverse=True):
+        groups[name if patterns else catalogue.shapes[name]].append(name)
+    room = disk_bytes // 2 if patterns else min(disk_bytes // 2, _DATA_MAX)  # the engines write beside it
+    share = room // max(1, min(len(groups), INDICES_MAX))
+
+    def fitness(name: str) -> tuple[bool, bool, int]:
+        return name in asked, name in seen.backups and sizes[name] <= share, min(sizes[name], share)
+
+    best = [max(names, key=fitness) for names in groups.values()]
+    left_out |= dict.fromkeys(meant.difference(best), "another index has the same shape")
+    chosen: list[str] = []
+    for name in sorted(_varied(best), key=lambda one: one not in asked):
+        if len(chosen) < INDICES_MAX and room >= min(sizes[name], SAMPLE_BYTES):
+            chosen.append(name)
+            room -= min(sizes[name], SAMPLE_BYTES)
+        else:
+            left_out[name] = "the budget has no room for more"
+    whole, shards = set(), _SHARDS_MAX
+    primaries = {one.name: one.primaries for one in seen.indices}
+    for name in sorted(seen.backups.keys() & chosen, key=sizes.__getitem__):
+        more = max(0, sizes[name] - SAMPLE_BYTES)
+        if more <= room and primaries[name] <= shards:
+            whole.add(name)
+            room, shards = room - more, shards - primaries[name]
+    return Choice(tuple(chosen), frozenset(whole), left_out)
+
+
+def unusable(index: IndexSeen) -> str:
+    """Return why no comparison copies the index, empty if one may."""
+    if private(index):
+        return "system indices are never copied"
+    if index.closed:
+        return "it is closed"
+    return "it reads from a snapshot" if index.searchable_snapshot else ""
+
+
+def _varied(names: Iterable[str]) -> list[str]:
+    """Return the newest name of each series, such as `logs-*`, then the next ones. Daily indices have many shapes."""
+    series = defaultdict[str, list[str]](list)
+    for name in sorted(names, reverse=True):
+        series[re.split(r"\d", name, maxsplit=1)[0]].append(name)
+    return [name for turn in itertools.zip_longest(*reversed(series.values())) for name in turn if name is not None]
+
+
+def sample_index(index: Described) -> dict[str, Any]:
+    """Return the body that creates the index for a sample. It has two shards if the real one has several."""
+    settings = {key: value for key, value in index.settings.items() if key.startswith(_OF_SAMPLE)}
+    shards = min(int(index.settings.get("index.number_of_shards", 1)), 2)
+    mappings = {key: value for key, value in index.mappings.items() if key != "_data_stream_timestamp"}
+    return {"settings": {**settings, **AT_REST, "index.number_of_shards": shards}, "mappings": mappings}
+
+
+def omitted(reasons: Mapping[Any, str], more: Mapping[str, int] | None = None) -> tuple[Omitted, ...]:
+    """Return the names or line numbers, by their reason. `more`: how many without a name have each reason."""
+    names = defaultdict[str, list[str]](list, {reason: [] for reason in more or ()})
+    for name in sorted(reasons):
+        names[reasons[name]].append(str(name))
+    counts = more or {}
+    return tuple(Omitted(why, len(its) + counts.get(why, 0), tuple(its[:_NAMES_MAX])) for why, its in names.items())

@@ -1,0 +1,81 @@
+"""The fields of a mapping, and the values that documents have there."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+_ALIKE_MAX, _FIELDS_MAX = 2, 60  # of one index; more fields of one kind find nothing new
+_CONTAINERS = frozenset({"object", "nested", "alias", "passthrough"})
+
+
+@dataclass(frozen=True, slots=True)
+class Field:
+    """`source`: where documents have its values, which differs for a multi-field. `nested`: the path that it needs."""
+
+    path: str
+    source: str
+    mapping: Mapping[str, Any]
+    nested: str = ""
+
+    @property
+    def type(self) -> str:
+        return str(self.mapping["type"])
+
+    def values(self, sources: Iterable[Mapping[str, Any]]) -> list[Any]:
+        """Return its values in these documents, without those that mean that it has none."""
+        return [one for source in sources for one in _at(source, self.source) if one not in (None, "", {})]
+
+
+def fields_of(mappings: Mapping[str, Any]) -> list[Field]:
+    """Return all fields that have values of their own."""
+    return list(_fields(mappings, "", ""))
+
+
+def names_of(mappings: Mapping[str, Any]) -> set[str]:
+    """Return all words of a mapping that are no data: paths, the objects above them, types, formats and analyzers."""
+    names: set[str] = set()
+    for one in fields_of(mappings):
+        parts = one.path.split(".")
+        names |= {".".join(parts[: at + 1]) for at in range(len(parts))}
+        names |= {str(one.mapping[key]) for key in ("type", "format", "analyzer") if key in one.mapping}
+    return names
+
+
+def typical(fields: Iterable[Field], sources: list[Mapping[str, Any]]) -> list[Field]:
+    """Return a few fields of each kind, those with values first. Fields of one kind have the same parameters."""
+    seen, ranked = Counter[str](), []
+    for one in sorted(fields, key=lambda field: not field.values(sources)):
+        own = {key: value for key, value in one.mapping.items() if key != "fields"}
+        seen[kind := json.dumps([own, bool(one.nested)], sort_keys=True)] += 1
+        if seen[kind] <= _ALIKE_MAX:
+            ranked.append((seen[kind], one))
+    return [one for _, one in sorted(ranked, key=lambda pair: pair[0])[:_FIELDS_MAX]]
+
+
+def _fields(node: Mapping[str, Any], prefix: str, nested: str) -> Iterator[Field]:
+    for name, mapping in node.get("properties", {}).items():
+        path, kind = prefix + name, mapping.get("type", "object")
+        if kind in _CONTAINERS:
+            yield from _fields(mapping, f"{path}.", path if kind == "nested" else nested)
+            continue
+        yield Field(path, path, mapping, nested)
+        for more, its in mapping.get("fields", {}).items():
+            yield Field(f"{path}.{more}", path, its, nested)
+
+
+def _at(value: Any, path: str) -> Iterator[Any]:
+    """Yield the values at a path. Documents may have lists at each level, and names with dots."""
+    if isinstance(value, list):
+        for one in value:
+            yield from _at(one, path)
+    elif not path:
+        yield value
+    elif isinstance(value, dict):
+        parts = path.split(".")
+        for at in range(1, len(parts) + 1):
+            if (key := ".".join(parts[:at])) in value:
+                yield from _at(value[key], ".".join(parts[at:]))

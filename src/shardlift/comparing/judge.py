@@ -1,0 +1,224 @@
+"""How the answers of two versions to one query differ. What also differs between two runs of the old one is noise."""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import pairwise
+from typing import Any
+
+from shardlift.comparing.answers import Answer, Hit
+from shardlift.model.comparison import Change, Query
+from shardlift.text.readable import counted
+
+_ROUNDING = 1e-5  # scores have 32 bits, and sums depend on their order
+_SCORE_SHARE, _ESTIMATE_SHARE = 0.02, 0.1
+_ESTIMATES = ("percentiles", "percentile_ranks", "cardinality", "median_absolute_deviation", "boxplot")
+_SLOWER_FACTOR, _SLOWER_MS = 10, 250
+_SHOWN = 5
+_LETTER, _DIGIT = re.compile(r"[^\W\d_]"), re.compile(r"\d")
+_CONTENT = frozenset(Change) - {Change.FAILS, Change.WRITE, Change.WARNING}
+_RANKING = frozenset({Change.ORDER, Change.SCORES})
+
+
+@dataclass(slots=True)
+class Answers:
+    """All that one version has answered to a query. `matches`: as `matches_in` returns them."""
+
+    runs: list[Answer] = field(default_factory=list)
+    matches: tuple[int, float] | None = None
+
+    @property
+    def least_ms(self) -> int | None:
+        return min((one.took_ms for one in self.runs if one.good and one.took_ms is not None), default=None)
+
+
+@dataclass(frozen=True, slots=True)
+class Seen:
+    """One difference of one query. `old`, `new`: without values. `values`: the same with them, if they add anything.
+
+    `said`: the words of the new engine, with values. `kind`: tells different causes of one change apart.
+    """
+
+    change: Change
+    old: str
+    new: str
+    values: tuple[str, str] | None = None
+    said: str = ""
+    kind: str = ""
+
+
+def comparable(old: Answers) -> bool:
+    """Return whether the old version has answered well each time."""
+    return bool(old.runs) and all(one.good for one in old.runs)
+
+
+def judged(query: Query, old: Answers, new: Answers) -> list[Seen]:
+    """Return the worst difference of the answers, and each new warning. The old ones must be `comparable`."""
+    first, known = old.runs[0], [one for one in new.runs if one.known]
+    noise = {seen.change for again in old.runs[1:] for seen in _differences(query, first, again)}
+    if query.volatile or noise & {Change.TOTAL, Change.MATCHES}:
+        noise |= _CONTENT
+    if noise & _RANKING:
+        noise |= _RANKING
+    found = [seen for one in known for seen in _differences(query, first, one)]
+    found += _other_matches(old.matches, new.matches)
+    worst = min((one for one in found if one.change not in noise), key=lambda one: one.change.rank, default=None)
+    warnings = {text for one in known if one.good for text in one.warnings}.difference(*(x.warnings for x in old.runs))
+    warned = [Seen(Change.WARNING, "no such warning", "", said=one) for one in sorted(warnings)]
+    return [worst, *warned] if worst else warned
+
+
+def slower(old: Answers, new: Answers, usual_factor: float) -> Seen | None:
+    """Return it if even the best run is much slower. `usual_factor`: of most queries; it shows a busy host."""
+    before, after = old.least_ms, new.least_ms
+    if before is not None and new.runs and not any(one.known or one.error for one in new.runs):
+        return Seen(Change.SLOWER, f"{before:,} ms", "no whole answer in time")
+    if before is None or after is None or after - before < _SLOWER_MS * max(usual_factor, 1):
+        return None
+    if after < max(before, 1) * _SLOWER_FACTOR * max(usual_factor, 1):
+        return None
+    return Seen(Change.SLOWER, f"{before:,} ms", f"{after:,} ms")
+
+
+def _differences(query: Query, old: Answer, new: Answer) -> Iterator[Seen]:
+    if new.error:
+        fine = "accepted" if query.writes else "an answer" if old.total is None else _hits(old)
+        yield Seen(Change.WRITE if query.writes else Change.FAILS, fine, f"status {new.status}", said=new.error)
+        return
+    if (old.total, old.exact) != (new.total, new.exact):
+        bound = not (old.exact and new.exact) and _may_be_equal(old, new) and _may_be_equal(new, old)
+        yield Seen(Change.FORMAT if bound else Change.TOTAL, _hits(old), _hits(new), kind="total" * bound)
+    elif old.has_all_hits and {one.id for one in old.hits} != {one.id for one in new.hits}:
+        yield Seen(Change.MATCHES, _hits(old), "as many, but others", (_ids(old.hits), _ids(new.hits)))
+    yield from _ranking(query, old.hits, new.hits)
+    again = {one.id: one for one in new.hits}
+    for hit in (one for one in old.hits if one.id in again):
+        for name, part in hit.content.items():
+            for _, before, after in _changed(part, again[hit.id].content.get(name), name, 0):
+                yield _other_format(name, before, after)
+    for name, part in old.parts.items():
+        yield from _other_part(query, name, part, new.parts.get(name))
+
+
+def _may_be_equal(one: Answer, other: Answer) -> bool:
+    return not other.exact or (one.total or 0) <= (other.total or 0)
+
+
+def _other_matches(old: tuple[int, float] | None, new: tuple[int, float] | None) -> Iterator[Seen]:
+    if old is None or new is None:
+        return
+    if old[0] != new[0]:
+        yield Seen(Change.TOTAL, _count(old[0]), _count(new[0]))
+    elif not math.isclose(old[1], new[1], rel_tol=1e-14):
+        yield Seen(Change.MATCHES, _count(old[0]), "as many, but others")
+
+
+def _ranking(query: Query, old: Sequence[Hit], new: Sequence[Hit]) -> Iterator[Seen]:
+    if not old or not new:
+        return
+    by_score = old[0].sort is None or "_score" in json.dumps([query.body.get("sort"), query.params.get("sort")])
+    same_keys = by_score or not any(_changed([one.sort for one in old], [one.sort for one in new], "", 0))
+    skips = bool(query.body.get("from") or query.params.get("from") or query.body.get("search_after"))
+    if not _same_order(old, new, skips=skips):
+        moved = sum(one.id != other.id for one, other in zip(old, new, strict=False))
+        said = f"{moved} of them are at another place, or gone"
+        kind = "score" if by_score else "sort"
+        yield Seen(Change.ORDER, f"the first {counted(len(old), 'hit')}", said, (_ids(old), _ids(new)), kind=kind)
+    elif not same_keys:
+        before, after = ([one.sort for one in hits[:_SHOWN]] for hits in (old, new))
+        yield Seen(Change.FORMAT, "sort values", "others", (_json(before), _json(after)), kind="sort")
+    scores = {one.id: one.score for one in new}
+    pairs = [(one.score, after) for one in old if one.score and (after := scores.get(one.id))]
+    factors = [after / before for before, after in pairs]
+    if any(abs(one - 1) > _SCORE_SHARE for one in factors):
+        constant = all(after == 1 for _, after in pairs)
+        common = max(factors) - min(factors) <= _SCORE_SHARE * factors[0]
+        kind = "constant" if constant else f"{factors[0]:.2g}" if common else ""
+        yield Seen(Change.SCORES, f"score {pairs[0][0]:.4g}", f"score {pairs[0][1]:.4g}", kind=kind)
+
+
+def _same_order(old: Sequence[Hit], new: Sequence[Hit], *, skips: bool) -> bool:
+    """Return whether only hits that were equal have changed places. Those at an end of the page can have any twin."""
+    ranks = [0]
+    for before, hit in pairwise(old):
+        keys = [(one.score,) if one.sort is None else one.sort for one in (before, hit)]
+        ranks.append(ranks[-1] + any(_changed(*keys, "", 0)))
+    rank_of = {hit.id: rank for hit, rank in zip(old, ranks, strict=True)}
+    ends = {ranks[-1], *[0] * skips}
+    return all(rank_of.get(hit.id, rank if rank in ends else -1) == rank for hit, rank in zip(new, ranks, strict=False))
+
+
+def _other_part(query: Query, name: str, old: Any, new: Any) -> Iterator[Seen]:
+    if name == "tokens":
+        before, after = _tokens(old), _tokens(new)
+        if before != after:
+            values = _json([one for one in before if one not in after]), _json([x for x in after if x not in before])
+            yield Seen(Change.TOKENS, counted(len(before), "token"), f"{len(after)}, and other ones", values)
+        return
+    estimated = any(f'"{one}"' in json.dumps(query.body) for one in _ESTIMATES)
+    for key, before, after in _changed(old, new, name, _ESTIMATE_SHARE * estimated):
+        if key.endswith("_as_string") or after is _MISSING:
+            yield _other_format(key if key.endswith("_as_string") else name, before, after)
+        elif isinstance(before, list | dict) and isinstance(after, list | dict):
+            thing = "bucket" if key == "buckets" else "item"
+            values = _json(before), _json(after)
+            yield Seen(Change.BUCKETS, counted(len(before), thing), counted(len(after), thing), values)
+        elif key == "doc_count":
+            yield Seen(Change.BUCKETS, f"a bucket of {before:,} documents", f"{after:,} documents")
+        else:
+            yield Seen(Change.BUCKETS, f"a value in {name}", "another one", (_json(before), _json(after)))
+
+
+def _tokens(part: Any) -> list[tuple[str, int]]:
+    return [(one["token"], one["position"]) for one in part or () if isinstance(one, dict)]
+
+
+def _other_format(name: str, before: Any, after: Any) -> Seen:
+    values = _json(before), "nothing" if after is _MISSING else _json(after)
+    if name.endswith(("_as_string", "fields")) and isinstance(before, str) and isinstance(after, str):
+        old, new = (_DIGIT.sub("9", _LETTER.sub("a", one[:40])) for one in (before, after))
+        return Seen(Change.FORMAT, f"a text like {old}", "another one" if old == new else new, values, kind="text")
+    return Seen(Change.FORMAT, name, "a part is missing" if after is _MISSING else "another content", values, kind=name)
+
+
+_MISSING = object()
+
+
+def _changed(old: Any, new: Any, key: str, share: float) -> Iterator[tuple[str, Any, Any]]:
+    """Yield key and both values of each difference in JSON. A new key is none. `share`: how much estimates may vary."""
+    if isinstance(old, Mapping) and isinstance(new, Mapping) and (key != "buckets" or old.keys() == new.keys()):
+        spread = max((abs(one) for one in old.values() if isinstance(one, float)), default=0)
+        for name, inner in old.items():
+            other = new.get(name, _MISSING)
+            close = isinstance(inner, float) and isinstance(other, float) and abs(inner - other) <= share * spread
+            if not (close or (share and name.endswith("_as_string") and name != "key_as_string")):
+                yield from _changed(inner, other, name, 0 if name in {"doc_count", "key"} else share)
+    elif isinstance(old, list | tuple) and isinstance(new, list | tuple) and len(old) == len(new):
+        for inner, other in zip(old, new, strict=True):
+            yield from _changed(inner, other, key, share)
+    elif type(old) in {int, float} and type(new) in {int, float}:
+        rounding = _ROUNDING if float in {type(old), type(new)} and key != "key" else 0
+        if old != new and not math.isclose(old, new, rel_tol=max(share, rounding), abs_tol=rounding**2):
+            yield key, old, new
+    elif old != new:
+        yield key, old, new
+
+
+def _count(total: int) -> str:
+    return f"{total:,} hit{'s' * (total != 1)}"
+
+
+def _hits(answer: Answer) -> str:
+    return "no total" if answer.total is None else f"{'' if answer.exact else 'at least '}{_count(answer.total)}"
+
+
+def _ids(hits: Sequence[Hit]) -> str:
+    return ", ".join(one.id for one in hits[: 2 * _SHOWN])
+
+
+def _json(value: Any) -> str:
+    return json.dumps(value, ensure_ascii=False)[:300]

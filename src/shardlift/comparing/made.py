@@ -1,0 +1,253 @@
+"""Queries from the mappings and the real values of an index: for each type of field, what people use on it.
+
+They include spellings that are deprecated, because applications outlive the manuals from which they were written. A
+query that the present version refuses is not compared.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+from shardlift.comparing.fields import Field, fields_of, typical
+from shardlift.model.comparison import Origin, Query
+
+Body = dict[str, Any]
+Hits = Sequence[Mapping[str, Any]]
+_Made = Iterator[tuple[str, Body]]
+
+MATCH = "match"
+_WRITTEN_MAX, _TEXTS_MAX = 25, 5
+_TERM_MAX, _TEXT_MAX = 100, 1000  # characters
+_DISTINCT_FOR_PERCENTILES = 30  # with fewer values, an estimate jumps between them
+_SHARE_OF_SCORE = 0.75
+_WORD = re.compile(r"[^\W_]{2,40}")
+_RESERVED = re.compile(r"\W")
+_NUMBERS = ("long", "integer", "short", "byte", "double", "float", "half_float", "scaled_float", "unsigned_long")
+_WITHOUT_VALUES = "The quick brown Fox's 2 e-mails"
+
+
+def made_for(index: str, mappings: Mapping[str, Any], analyzers: Sequence[str], hits: Hits) -> list[Query]:
+    """Return the queries for an index. `analyzers`: those of its settings. `hits`: documents, as a search has them."""
+    sources = [hit["_source"] for hit in hits if "_source" in hit]
+    fields = typical(fields_of(mappings), sources)
+
+    def query(label: str, body: Body, field: str = "") -> Query:
+        return Query(Origin.MADE, (index,), {"_source": False, **body}, label=label, field=field)
+
+    found = [query(label, body) for label, body in _of_index(fields, sources)]
+    for one in fields:
+        values = one.values(sources)
+        made = [("exists", _where({"exists": {"field": one.path}})), *_BY_TYPE.get(one.type, _none)(one.path, values)]
+        found += [query(label, body, one.path) for label, plain in made if (body := _inside(one.nested, plain))]
+    return [*found, *_analyses(index, fields, analyzers, sources), *_writes(index, fields, hits)]
+
+
+def with_min_score(query: Query, scores: Sequence[float]) -> Query | None:
+    """Return a `MATCH` with a limit that people would choose after a look at these scores. None for other queries."""
+    if query.label != MATCH or not scores:
+        return None
+    limit = float(f"{min(scores) * _SHARE_OF_SCORE:.3g}")
+    return replace(query, body={**query.body, "min_score": limit}, label="match with min_score")
+
+
+def _where(query: Body, **more: Any) -> Body:
+    return {"query": query, **more}
+
+
+def _aggregated(aggregation: Body, **more: Any) -> Body:
+    return {"size": 0, "aggs": {"a": aggregation}, **more}
+
+
+def _inside(nested: str, body: Body) -> Body | None:
+    """Return the body for a field below this nested path. None if it would need more than a `nested` around it."""
+    if not nested:
+        return body
+    if body.keys() == {"query"}:
+        return _where({"nested": {"path": nested, **body}})
+    if body.keys() == {"size", "aggs"} and "composite" not in body["aggs"]["a"]:
+        return _aggregated({"nested": {"path": nested}, "aggs": body["aggs"]})
+    return None
+
+
+def _words(values: Sequence[Any]) -> list[str]:
+    """Return the words of these texts, the most frequent first."""
+    texts = (one[:_TEXT_MAX].lower() for one in values if isinstance(one, str))
+    return [word for word, _ in Counter(word for text in texts for word in _WORD.findall(text)).most_common()]
+
+
+def _terms(values: Sequence[Any]) -> list[Any]:
+    """Return the distinct plain values, the most frequent first."""
+    plain = (one for one in values if isinstance(one, str | int | float) and len(str(one)) <= _TERM_MAX)
+    return [one for one, _ in Counter(plain).most_common()]
+
+
+def _of_index(fields: Sequence[Field], sources: Sequence[Mapping[str, Any]]) -> _Made:
+    yield "match_all", {"_source": True, "track_total_hits": True}
+    yield "a sort by _id", {"sort": ["_id"]}
+    yield "the query type", _where({"type": {"value": "_doc"}})
+    plain = [one for one in fields if not one.nested]
+    texts = {one.path: words for one in plain if one.type == "text" and (words := _words(one.values(sources)))}
+    tags = {one.path: terms for one in plain if one.type == "keyword" and (terms := _terms(one.values(sources)))}
+    if not texts:
+        return
+    path, words = next(iter(texts.items()))
+    text = " ".join(dict.fromkeys((words[0], words[len(words) // 2])))
+    for kind in ("best_fields", "cross_fields"):
+        yield f"multi_match with {kind}", _where({"multi_match": {"query": text, "fields": [*texts], "type": kind}})
+    yield "query_string without a field", _where({"query_string": {"query": text}})
+    match = {"match": {path: text}}
+    for tag, terms in list(tags.items())[:1]:
+        term = {"term": {tag: terms[0]}}
+        yield "term beside match in should", _where({"bool": {"should": [match, term]}})
+        yield "match with a filter", _where({"bool": {"must": match, "filter": term}})
+        yield "must_not", _where({"bool": {"must": match, "must_not": term}})
+
+
+def _none(_path: str, _values: Sequence[Any]) -> _Made:
+    return iter(())
+
+
+def _text(path: str, values: Sequence[Any]) -> _Made:
+    if not (words := _words(values)):
+        return
+    common, rare = words[0], words[len(words) // 2]
+    both = f"{common} {rare}"
+    phrase = " ".join(next(str(one) for one in values if _words([one]))[:_TERM_MAX].split()[:2])
+    match = {"match": {path: both}}
+    yield MATCH, _where(match)
+    yield "match with the operator and", _where({"match": {path: {"query": both, "operator": "and"}}})
+    yield "match with fuzziness", _where({"match": {path: {"query": f"{rare}x", "fuzziness": "AUTO"}}})
+    yield "match with cutoff_frequency", _where({"match": {path: {"query": both, "cutoff_frequency": 0.5}}})
+    yield "match with terminate_after", _where({"match": {path: common}}, terminate_after=5)
+    yield "match_phrase", _where({"match_phrase": {path: phrase}})
+    yield "match_phrase_prefix", _where({"match_phrase_prefix": {path: phrase[:-1] or phrase}})
+    yield "query_string", _where({"query_string": {"default_field": path, "query": f"{common} AND NOT {rare[:3]}*"}})
+    yield "simple_query_string", _where({"simple_query_string": {"fields": [path], "query": f"{common} | {rare}~1"}})
+    yield "the query common", _where({"common": {path: {"query": both}}})
+    yield "highlight", _where(match, highlight={"fields": {path: {}}})
+    yield "highlight with force_source", _where(match, highlight={"fields": {path: {"force_source": True}}})
+    yield "a term suggester", {"size": 0, "suggest": {"a": {"text": f"{rare}x", "term": {"field": path}}}}
+
+
+def _sorted(path: str) -> _Made:
+    for order in ("asc", "desc"):
+        yield "a sort", {"sort": [{path: order}]}
+
+
+def _exact(path: str, values: Sequence[Any]) -> _Made:
+    yield from _sorted(path)
+    yield "a terms aggregation", _aggregated({"terms": {"field": path}})
+    if terms := _terms(values):
+        yield "term", _where({"term": {path: terms[0]}})
+        yield "terms", _where({"terms": {path: [terms[0], terms[-1]]}})
+
+
+def _keyword(path: str, values: Sequence[Any]) -> _Made:
+    yield from _exact(path, values)
+    for key in ("_key", "_term"):
+        yield f"terms in the order of {key}", _aggregated({"terms": {"field": path, "order": {key: "asc"}}})
+    yield "cardinality", _aggregated({"cardinality": {"field": path}})
+    yield "composite", _aggregated({"composite": {"sources": [{"a": {"terms": {"field": path}}}]}})
+    if not (terms := _terms(values)):
+        return
+    term = str(terms[0])
+    start, pattern = term[: max(1, len(term) // 2)], _RESERVED.sub(r"\\\g<0>", term)
+    yield "term without case", _where({"term": {path: {"value": term.swapcase(), "case_insensitive": True}}})
+    yield "prefix", _where({"prefix": {path: start}})
+    yield "wildcard", _where({"wildcard": {path: f"*{start.strip('*?')}*"}})
+    yield "regexp", _where({"regexp": {path: f"({pattern}).*"}})
+    yield "regexp with ~", _where({"regexp": {path: f"~({pattern})"}})
+    yield "query_string with /~/", _where({"query_string": {"default_field": path, "query": f"/~({pattern})/"}})
+    yield "terms with ~ in include", _aggregated({"terms": {"field": path, "include": f"~({pattern})"}})
+
+
+def _number(path: str, values: Sequence[Any]) -> _Made:
+    yield from _exact(path, values)
+    yield "stats", _aggregated({"stats": {"field": path}})
+    numbers = sorted({one for one in values if type(one) in {int, float} and math.isfinite(one)})
+    if not numbers:
+        return
+    low, middle, high = numbers[0], numbers[len(numbers) // 2], numbers[-1]
+    yield "range", _where({"range": {path: {"gte": low, "lt": middle}}})
+    yield "range with from and to", _where({"range": {path: {"from": middle, "to": high}}})
+    yield "a range aggregation", _aggregated({"range": {"field": path, "ranges": [{"to": middle}, {"from": middle}]}})
+    histogram = {"histogram": {"field": path, "interval": (high - low) / 8 or 1, "min_doc_count": 1}}
+    yield "histogram", _aggregated(histogram, query={"range": {path: {"gte": low, "lte": high}}})
+    if len(numbers) >= _DISTINCT_FOR_PERCENTILES:
+        yield "percentiles", _aggregated({"percentiles": {"field": path, "percents": [25, 50, 75]}})
+
+
+def _date(path: str, values: Sequence[Any]) -> _Made:
+    yield from _sorted(path)
+    yield "docvalue_fields", {"docvalue_fields": [path]}
+    yield "max of a date", _aggregated({"max": {"field": path}})
+    for label, more in (
+        ("date_histogram", {"calendar_interval": "month"}),
+        ("date_histogram with a time zone", {"calendar_interval": "quarter", "time_zone": "America/New_York"}),
+        ("date_histogram with names of months", {"calendar_interval": "month", "format": "MMMM yyyy"}),
+        ("date_histogram with weeks", {"calendar_interval": "year", "format": "YYYY-ww EEE"}),
+        ("date_histogram with interval", {"interval": "month"}),
+    ):
+        yield label, _aggregated({"date_histogram": {"field": path, "min_doc_count": 1, **more}})
+    for name in ("strict_date_optional_time", "strictDateOptionalTime"):
+        yield f"the format {name}", _where({"range": {path: {"gte": "2000-01-01", "format": name}}})
+    terms = _terms(values)
+    for one in terms[:3]:  # some names of months are the same in most languages
+        yield "a range of dates", _where({"range": {path: {"gte": one}}})
+    for one in terms[:1]:
+        yield "a range with date math", _where({"range": {path: {"gt": f"{one}||-1M/d", "lte": f"{one}||/M"}}})
+
+
+def _place(path: str, _values: Sequence[Any]) -> _Made:
+    box = {"top_left": {"lat": 70, "lon": -130}, "bottom_right": {"lat": 10, "lon": 40}}
+    yield "geo_bounding_box", _where({"geo_bounding_box": {path: box}})
+    yield "geo_distance", _where({"geo_distance": {"distance": "6000km", path: {"lat": 40, "lon": -30}}})
+    yield "geohash_grid", _aggregated({"geohash_grid": {"field": path, "precision": 1}})
+
+
+def _completion(path: str, values: Sequence[Any]) -> _Made:
+    for word in _words(values)[:1]:
+        yield "completion", {"size": 0, "suggest": {"a": {"prefix": word[:2], "completion": {"field": path}}}}
+
+
+_BY_TYPE: Mapping[str, Callable[[str, Sequence[Any]], _Made]] = {
+    **dict.fromkeys(("text", "match_only_text", "search_as_you_type"), _text),
+    **dict.fromkeys(("keyword", "wildcard", "constant_keyword"), _keyword),
+    **dict.fromkeys(("boolean", "ip", "version"), _exact),
+    **dict.fromkeys(_NUMBERS, _number),
+    **dict.fromkeys(("date", "date_nanos"), _date),
+    "geo_point": _place,
+    "completion": _completion,
+}
+
+
+def _analyses(
+    index: str, fields: Sequence[Field], analyzers: Sequence[str], sources: Sequence[Mapping[str, Any]]
+) -> Iterator[Query]:
+    def texts(of: Sequence[Field]) -> list[str]:
+        found = dict.fromkeys(one[:_TEXT_MAX] for field in of for one in field.values(sources) if isinstance(one, str))
+        return list(found)[:_TEXTS_MAX] or [_WITHOUT_VALUES]
+
+    analyzed = [one for one in fields if _BY_TYPE.get(one.type) is _text or "normalizer" in one.mapping]
+    named = {str(one.mapping["search_analyzer"]) for one in analyzed if "search_analyzer" in one.mapping}
+    for one in analyzed:
+        body = {"field": one.path, "text": texts([one])}
+        yield Query(Origin.MADE, (index,), body, ("_analyze",), label="the analyzer of a field", field=one.path)
+    for name in sorted({*analyzers, *named}):
+        body = {"analyzer": name, "text": texts(analyzed)}
+        yield Query(Origin.MADE, (index,), body, ("_analyze",), label=f"the analyzer {name}")
+
+
+def _writes(index: str, fields: Sequence[Field], hits: Hits) -> Iterator[Query]:
+    """Yield a document for each field, and further ones."""
+    stored = [hit for hit in hits if "_source" in hit]
+    first = (next((hit for hit in stored if one.values([hit["_source"]])), None) for one in fields)
+    chosen = {hit["_id"]: hit for hit in (*filter(None, first), *stored[:_WRITTEN_MAX])}
+    for hit in chosen.values():
+        params = {"routing": hit["_routing"]} if "_routing" in hit else {}
+        yield Query(Origin.MADE, (index,), hit["_source"], ("_doc", hit["_id"]), params, "a stored document")

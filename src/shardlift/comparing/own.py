@@ -1,0 +1,82 @@
+"""Makes the queries of an application repeatable: those of a file, and those that the cluster was seen to run."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from datetime import datetime
+from typing import Any
+
+from shardlift.model.comparison import Origin, Query
+
+# These only say how an answer is delivered, or name something that the sandbox does not have.
+_DROPPED = frozenset({
+    "scroll", "pit", "timeout", "profile", "preference", "request_cache", "filter_path", "format", "pretty", "human",
+    "error_trace", "keep_alive", "keep_on_completion", "wait_for_completion_timeout", "search_pipeline",
+})  # fmt: skip
+_NOW = re.compile(r"now((?:[-+/]\d{0,9}[yMwdhHms]){0,9})")
+_CHANGING = re.compile(r'(?:["\[{:<>=]|TO )now(?:["\]}]|[-+/]\w| TO)|"random_s(?:core|ampler)"')
+_BOUNDS = ("gt", "gte", "lt", "lte", "from", "to")
+_ISO = "strict_date_optional_time"
+
+_Change = Callable[[dict[str, Any]], dict[str, Any]]
+
+
+def repeatable(query: Query, now: datetime) -> Query:
+    """Return the query with a fixed time for `now` in its ranges. If time or chance still matter, it is volatile."""
+    body = {key: value for key, value in query.body.items() if key not in _DROPPED}
+    params = {key: value for key, value in query.params.items() if key not in _DROPPED}
+    if query.origin is Origin.CAUGHT:
+        body = _each(_each(body, "range", _as_clients_write), "geo_bounding_box", _without_default_type)
+    body = _each(body, "range", lambda clause: _at_time(clause, f"{now:%Y-%m-%dT%H:%M:%S}Z"))
+    return replace(query, body=body, params=params, volatile=bool(_CHANGING.search(json.dumps([body, params]))))
+
+
+def outline(value: Any) -> Any:
+    """Return JSON that is equal for queries that differ only in their values."""
+    if isinstance(value, dict):
+        return {key: one if key == "field" else outline(one) for key, one in value.items()}
+    return sorted({json.dumps(outline(one)) for one in value}) if isinstance(value, list) else None
+
+
+def _each(value: Any, name: str, change: _Change) -> Any:
+    """Return the JSON with each object of this name changed."""
+    if isinstance(value, list):
+        return [_each(one, name, change) for one in value]
+    if not isinstance(value, dict):
+        return value
+    return {
+        key: change(one) if key == name and isinstance(one, dict) else _each(one, name, change)
+        for key, one in value.items()
+    }
+
+
+def _at_time(clause: Mapping[str, Any], moment: str) -> dict[str, Any]:
+    def fixed(bounds: dict[str, Any]) -> dict[str, Any]:
+        given = {key: _NOW.fullmatch(str(bounds[key])) for key in _BOUNDS if bounds.get(key) is not None}
+        times = {key: f"{moment}||{found[1]}" for key, found in given.items() if found}
+        if not times or (len(times) < len(given) and "format" not in bounds):  # the other has the field's format
+            return bounds
+        return bounds | times | {"format": "||".join((_ISO, *filter(None, [str(bounds.get("format", ""))])))}
+
+    return {name: fixed(one) if isinstance(one, dict) else one for name, one in clause.items()}
+
+
+def _as_clients_write(clause: Mapping[str, Any]) -> dict[str, Any]:
+    """The engine prints `gte` as `from` and `include_lower`, which would earn a warning that no client gets."""
+
+    def turned(bounds: dict[str, Any]) -> dict[str, Any]:
+        rest = dict(bounds)
+        for old, flag, new in (("from", "include_lower", "gt"), ("to", "include_upper", "lt")):
+            value, includes = rest.pop(old, None), rest.pop(flag, True)
+            rest |= {} if value is None else {f"{new}e" if includes else new: value}
+        return rest
+
+    return {name: turned(one) if isinstance(one, dict) else one for name, one in clause.items()}
+
+
+def _without_default_type(clause: Mapping[str, Any]) -> dict[str, Any]:
+    """Elasticsearch 7 prints this default, and 8 no longer knows the parameter."""
+    return {key: value for key, value in clause.items() if (key, value) != ("type", "MEMORY")}

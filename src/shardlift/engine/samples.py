@@ -1,0 +1,118 @@
+"""What a comparison reads from a real cluster: definitions of indices, documents, and the searches that run now."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
+from contextlib import suppress
+from typing import Any
+from urllib.parse import quote
+
+from shardlift.engine.calls import Call
+from shardlift.engine.transport import Json, Transport
+from shardlift.errors import EngineError
+from shardlift.model.comparison import Described, Origin, Query
+
+_NAMES_AT_ONCE, _PATH_MAX = 50, 3000  # a request's first line may have 4096 characters
+_PAGE_MAX, _PAGE_BYTES, _FIRST_PAGE = 1000, 1 << 20, 10
+_SCROLL, _PATIENCE_S = "5m", 60.0
+_SOURCE = "source["
+
+SEARCHES = Call(
+    "GET",
+    "/_tasks",
+    {
+        "actions": "indices:data/read/search",
+        "detailed": "true",
+        "group_by": "none",
+        "timeout": "2s",
+        "filter_path": "tasks.description",
+    },
+)
+
+
+class RestSamples:
+    """Implements `engine.protocol.Samples`."""
+
+    def __init__(self, transport: Transport) -> None:
+        self._transport = transport
+
+    async def described(self, names: Sequence[str]) -> AsyncIterator[Described]:
+        for page in _pages(names):
+            for one in described(await self._transport.ask(definitions_call(page))):
+                yield one
+
+    async def documents(self, index: str) -> AsyncGenerator[list[dict[str, Any]]]:
+        first = hits(await self._transport.ask(documents_call(index, _FIRST_PAGE, scroll=False)))
+        if len(first) < _FIRST_PAGE:
+            yield first
+            return
+        size = max(1, min(_PAGE_MAX, _PAGE_BYTES * len(first) // len(json.dumps(first))))
+        page = await self._transport.ask(documents_call(index, size, scroll=True))
+        try:
+            while found := hits(page):  # ends with the last page
+                yield found
+                page = await self._transport.ask(more_call(page["_scroll_id"]))
+        finally:
+            with suppress(EngineError):  # then it ends with its time
+                await self._transport.ask(enough_call(page["_scroll_id"]))
+
+    async def searches(self) -> list[Query]:
+        return searches(await self._transport.ask(SEARCHES))
+
+
+def _pages(names: Sequence[str]) -> Iterator[str]:
+    page: list[str] = []
+    for name in (quote(one, safe="") for one in names):
+        if len(page) == _NAMES_AT_ONCE or len(",".join([*page, name])) > _PATH_MAX:
+            yield ",".join(page)
+            page = []
+        page.append(name)
+    if page:
+        yield ",".join(page)
+
+
+def definitions_call(names: str) -> Call:
+    """The cluster state needs no privilege for indices."""
+    params = {"flat_settings": "true", "ignore_unavailable": "true", "filter_path": "metadata.indices"}
+    return Call("GET", f"/_cluster/state/metadata/{names}", params, patience_s=_PATIENCE_S, master=True)
+
+
+def documents_call(index: str, size: int, *, scroll: bool) -> Call:
+    """The order of the files costs the nodes least."""
+    params = {"allow_partial_search_results": "false"} | ({"scroll": _SCROLL} if scroll else {})
+    body = {"size": size, "sort": ["_doc"]}
+    return Call("POST", f"/{quote(index, safe='')}/_search", params, body, patience_s=_PATIENCE_S)
+
+
+def more_call(scroll: str) -> Call:
+    return Call("POST", "/_search/scroll", body={"scroll": _SCROLL, "scroll_id": scroll}, patience_s=_PATIENCE_S)
+
+
+def enough_call(scroll: str) -> Call:
+    return Call("DELETE", "/_search/scroll", body={"scroll_id": scroll}, answers=frozenset({404}))
+
+
+def described(state: Json) -> list[Described]:
+    """Read the metadata of a cluster state. It has the mappings of an index below the name of their type."""
+    return [
+        Described(name, one["settings"], next(iter(one["mappings"].values()), {}), tuple(one["aliases"]))
+        for name, one in state.get("metadata", {}).get("indices", {}).items()
+    ]
+
+
+def hits(page: Json) -> list[dict[str, Any]]:
+    return list(page["hits"]["hits"])
+
+
+def searches(body: Json) -> list[Query]:
+    """Read descriptions such as `indices[a,b], search_type[QUERY_THEN_FETCH], source[{...}]`, with more behind them."""
+    found = []
+    for task in body.get("tasks", ()):
+        head, _, rest = task["description"].partition(_SOURCE)
+        names = head.removeprefix("indices[").partition("], ")[0]
+        with suppress(ValueError, RecursionError):
+            source, _ = json.JSONDecoder().raw_decode(rest)
+            if isinstance(source, dict):
+                found.append(Query(Origin.CAUGHT, tuple(filter(None, names.split(","))), source))
+    return found

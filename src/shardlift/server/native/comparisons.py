@@ -1,0 +1,158 @@
+"""Comparisons of the answers of two versions, in the native API."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import Annotated, Literal
+
+from fastapi import APIRouter, Path, Query
+from pydantic import BaseModel, ConfigDict, Field
+
+from shardlift.access.rights import serves
+from shardlift.model.comparison import Change, Origin, Outcome
+from shardlift.model.job import Job
+from shardlift.model.values import listed
+from shardlift.server.auth.callers import Located
+from shardlift.server.bodies import native_parsed
+from shardlift.server.docs import body_of
+from shardlift.server.native.access import OfCluster
+from shardlift.server.native.operations import OperationDocument
+from shardlift.server.native.schemas import Document, ImageRef, SummaryDocument, Text
+from shardlift.service.operations import operation_of
+from shardlift.service.tasks.comparisons import CompareRequest, Comparisons
+from shardlift.summary.of_comparison import comparison_summary, places
+
+router = APIRouter(prefix="/api/v1/clusters/{cluster}/comparisons", tags=["native"])
+
+Ref = Annotated[str, Path(description="Id of the comparison, or `last`", max_length=36, pattern=r"^[\w-]+$")]
+WithValues = Annotated[bool, Query(description="Add values of documents and queries; only for the owner of the home")]
+
+
+class CompareBody(BaseModel):
+    """What to compare."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    image: ImageRef = Field(description="The release that is to give the same answers")
+    indices: list[Annotated[str, Field(max_length=255)]] = Field(
+        default=[], max_length=100, description="Names or patterns; by default one index of each shape"
+    )
+    on: str = Field(default="", max_length=255, description="Node whose host has the sandbox; by default one with room")
+    listen_s: float | None = Field(
+        default=None, ge=0, description="Catch searches so long; by default while the sandbox starts"
+    )
+    queries: str | None = Field(default=None, description="Console requests, lines for _msearch, or JSON Lines")
+    values: bool = Field(
+        default=False, description="Keep examples with values in memory, for ten minutes after the end"
+    )
+
+
+class OmittedDocument(Document):
+    """What was left out for one reason."""
+
+    reason: str = Field(description="Why")
+    count: int = Field(description="How many")
+    names: list[str] = Field(description="The first indices, or lines of the queries")
+
+
+class CopiedDocument(Document):
+    """An index that the sandbox had."""
+
+    index: str = Field(description="Its name")
+    documents: int = Field(description="Documents in the sandbox")
+    snapshot: str = Field(description="The snapshot that it came from; empty for a sample")
+
+
+class ExampleDocument(Document):
+    """One query and both answers, with values."""
+
+    request: str = Field(description="The request")
+    old: str = Field(description="What differs, in the answer of the present version")
+    new: str = Field(description="The same for the target")
+
+
+class DifferenceDocument(Document):
+    """All queries that differ for one cause."""
+
+    change: Change = Field(description="What differs")
+    breaks: bool = Field(description="Whether something fails, or finds other documents")
+    title: str = Field(description="For people")
+    indices: list[str] = Field(description="The first indices")
+    fields: list[str] = Field(description="The first fields")
+    queries: dict[Origin, int] = Field(description="How many, by their origin")
+    lines: list[int] = Field(description="The first lines in `queries` of the request")
+    places: dict[str, Text] = Field(description="The four fields above, for people")
+    shape: str = Field(description="One of the queries, without values")
+    old: str = Field(description="What the present version has answered to it, without values")
+    new: str = Field(description="The same for the target")
+    remedy: str = Field(description="What to do")
+    example: ExampleDocument | None = Field(description="Null unless the request asks for values, and they were kept")
+
+
+class ComparisonDocument(Document):
+    """A comparison. The lists are empty until `status` is SUCCESS, which only says that it has a verdict."""
+
+    comparison_id: str = Field(description="Its id, and that of its operation")
+    cluster_id: str = Field(description="Cluster id")
+    status: Literal["RUNNING", "SUCCESS", "FAILED"] = Field(description="How far it is")
+    operation: OperationDocument = Field(description="Its progress, or its error")
+    source: str = Field(serialization_alias="from", description="The present release")
+    target: str = Field(serialization_alias="to", description="The target")
+    node: str = Field(description="The sandbox is on the host of this node")
+    ok: bool | None = Field(description="Whether no difference breaks anything; null without a verdict")
+    summary: SummaryDocument | None = Field(description="The verdict for people")
+    differences: list[DifferenceDocument] = Field(description="The worst first")
+    compared: dict[Origin, int] = Field(description="How many queries both versions have answered, by their origin")
+    copied: list[CopiedDocument] = Field(description="The data")
+    indices_left_out: list[OmittedDocument] = Field(description="By their reason")
+    queries_left_out: list[OmittedDocument] = Field(description="By their reason; unread lines are there at once")
+    notes: list[str] = Field(description="What went wrong with the data, such as a snapshot that did not restore")
+
+
+class ComparisonReport(Document):
+    html: str = Field(description="One HTML file that needs no server")
+
+
+def _document(found: Located, job: Job, *, values: bool = False) -> ComparisonDocument:
+    order, name = job.comparison, found.cluster.name
+    assert order is not None, "each job of this kind has one"
+    outcome, operation = order.outcome or Outcome(queries_left_out=order.unread), operation_of(job, name)
+    examples = found.service.comparisons.examples(job) if values else None
+    differences = [
+        asdict(one) | {"breaks": one.change.breaks, "places": places(one), "example": examples and examples[at]}
+        for at, one in enumerate(outcome.differences)
+    ]
+    verdict = order.outcome and comparison_summary(name, order, outcome)
+    return ComparisonDocument.model_validate(
+        asdict(order)
+        | asdict(outcome)
+        | {"comparison_id": job.id, "cluster_id": job.cluster_id, "status": operation.status, "operation": operation}
+        | {"ok": order.outcome and not outcome.breaks, "summary": verdict, "differences": differences}
+    )
+
+
+@router.post("", summary="Compares the answers of a new version", status_code=202, openapi_extra=body_of(CompareBody))
+@serves(Comparisons.begin)
+async def begin_comparison(found: OfCluster) -> ComparisonDocument:
+    """Only for the owner of the home. The cluster is only read. Follow it, or abort it, as an operation."""
+    body = native_parsed(CompareBody, found.body)
+    request = CompareRequest(body.image, listed(body.indices), body.on, body.listen_s, body.queries, body.values)
+    return _document(found, await found.service.comparisons.begin(found.cluster, request))
+
+
+@router.get("/{comparison}", summary="A comparison, and its verdict")
+@serves(Comparisons.find)
+async def show_comparison(found: OfCluster, comparison: Ref, values: WithValues = False) -> ComparisonDocument:
+    """It has no values of documents or queries, unless both this request and the one that began it ask for them."""
+    return _document(found, await found.service.comparisons.find(found.cluster, comparison), values=values)
+
+
+@router.get("/{comparison}/report", summary="The report on a comparison")
+@serves(Comparisons.find)
+async def show_comparison_report(found: OfCluster, comparison: Ref, values: WithValues = False) -> ComparisonReport:
+    """The page of the verdict, as a file."""
+    from shardlift.server.web.reports import comparison_report  # noqa: PLC0415 - slow to import, and rarely needed
+
+    job = await found.service.comparisons.find(found.cluster, comparison)
+    examples = found.service.comparisons.examples(job) if values else None
+    return ComparisonReport(html=comparison_report(found.cluster, job, examples))

@@ -1,0 +1,249 @@
+"""Requests to compare the answers of two versions. Each becomes a COMPARE job."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import uuid
+from collections.abc import Sequence
+from contextlib import aclosing
+from dataclasses import asdict, dataclass, field, replace
+from datetime import timedelta
+from http import HTTPStatus
+
+from shardlift.access.audit import current_act, note
+from shardlift.access.rights import Right, guarded, needs
+from shardlift.comparing import choice
+from shardlift.comparing.query_file import QueryFile
+from shardlift.engine.protocol import Samples
+from shardlift.errors import DriverError, EngineError, NotFoundError, RefusedError, UsageError
+from shardlift.execution.backend import Backend
+from shardlift.hosts.at_once import on_each
+from shardlift.model import Cluster, EngineKind, Image, Node, NodeSeen, Observation, Wait, WaitKind
+from shardlift.model.comparison import Comparison, Example, Room
+from shardlift.model.job import Job, JobKind
+from shardlift.model.requests import UpgradeRequest
+from shardlift.model.values import spelled
+from shardlift.model.values.names import did_you_mean
+from shardlift.planning.paths.versions import hop_allowed
+from shardlift.service.clusters.adoption import Adoption
+from shardlift.store.jobs import JobStore, occupied
+from shardlift.store.store import Store, require_free, require_idle
+from shardlift.system.clock import Clock
+from shardlift.text.printed import command
+from shardlift.text.readable import release_name, some
+from shardlift.work.comparison.private import Private, Values
+
+LISTEN_MAX_S = 4 * 3600
+_OURS_S = 30.0  # so long, no other process begins the job: only this one has its queries, and may keep its values
+_HOSTS_ASKED = 5
+_FIRST_WITHOUT_TYPES = 7
+
+
+@dataclass(frozen=True, slots=True)
+class CompareRequest:
+    """`on`: a node or its address. `queries`: the text of the operator's file. `values`: keep examples with values."""
+
+    image: str
+    indices: tuple[str, ...] = ()
+    on: str = ""
+    listen_s: float | None = None
+    queries: str | None = None
+    values: bool = False
+
+
+@guarded
+@dataclass(frozen=True)
+class Comparisons:
+    """Stores comparisons, and shows them. Clients follow them as operations. `_worker`: this process."""
+
+    _store: Store
+    _backend: Backend
+    _clock: Clock
+    _adoption: Adoption
+    _worker: str
+    private: Private = field(default_factory=Private)
+
+    @needs(Right.COMPARE)  # the sandbox has no login
+    async def begin(self, cluster: Cluster, request: CompareRequest) -> Job:
+        """Choose a host with room, and store the job. If the same comparison runs already, return that one."""
+        note("cluster.compare", project_id=cluster.project_id, cluster_id=cluster.id, subject=request.image[:64])
+        if not self._backend.hosts(cluster).inspects:
+            raise UsageError(
+                f"a comparison needs a sandbox on a host, and Shardlift does not log in on those of {cluster.name}",
+                field="cluster",
+                value=cluster.name,
+                remedy="it works for clusters that were adopted with --ssh",
+            )
+        if not 0 <= (request.listen_s or 0) <= LISTEN_MAX_S:
+            remedy = f"give 0 to {LISTEN_MAX_S // 3600} hours"
+            raise UsageError("it cannot listen for so long", field="listen", value=request.listen_s, remedy=remedy)
+        require_free(cluster)
+        await require_idle(self._store.database, cluster)
+        image, file = self._backend.target(cluster, request.image), await asyncio.to_thread(_read, request.queries)
+        digest = "" if request.queries is None else hashlib.sha256(request.queries.encode()).hexdigest()
+        order = Comparison(
+            "", image.reference, "", request.indices, request.listen_s, digest, choice.omitted(file.unread)
+        )
+        job = await self._same(cluster, order, request.on)
+        if job is None:
+            cluster = await self._adoption.refreshed(cluster)
+            job = self._job(cluster, image, await self._placed(cluster, image, order, request))
+            self.private.begun(job.id, file.queries, wanted=request.values)  # before a runner can see the job
+            await JobStore(self._store.database).add(job)
+        else:
+            self.private.begun(job.id, file.queries, wanted=request.values)
+        return job
+
+    async def _same(self, cluster: Cluster, order: Comparison, on: str) -> Job | None:
+        """Return the running comparison if it is this one. Raises BusyError for another, unless nobody works on it."""
+        jobs, now = JobStore(self._store.database), self._clock.now()
+        for job in await jobs.active_on(cluster.id):
+            running = job.comparison
+            if running is None:
+                raise occupied(job.kind, cluster.id, cluster.name)
+            if replace(running, source="", node="") == order and (not on or _node(cluster, on).name == running.node):
+                return job
+            is_new = now < job.created_at + timedelta(seconds=_OURS_S)
+            if is_new or await self._store.is_leased(cluster.id, now):
+                raise occupied(job.kind, cluster.id, cluster.name)
+            await jobs.abort(job.id, now)
+        return None
+
+    async def _placed(self, cluster: Cluster, image: Image, order: Comparison, request: CompareRequest) -> Comparison:
+        """Return the order with its host. Raises an error for all that would end it later."""
+        nodes = [_node(cluster, request.on)] if request.on else list(cluster.nodes)
+        async with self._backend.engine(cluster) as engine:
+            seen = await engine.observe(backups=True)
+            members = {node: seen.members[node.name] for node in nodes if node.name in seen.members}
+            if not members:
+                names = some([node.name for node in nodes])
+                raise RefusedError(f"{names} is not in the cluster now", remedy="choose another host with --on")
+            oldest = min(members.values(), key=lambda one: one.release)
+            _require_comparable(cluster, oldest, image)
+            assert engine.samples is not None, "a cluster with SSH is real"
+            await _require_data(cluster, seen, engine.samples, request.indices)
+        source = f"{oldest.engine}:{oldest.version}"
+        fitting = [node for node, one in members.items() if one.release == oldest.release]
+        fitting.sort(key=lambda node: (not members[node].holds_data, node.name == seen.elected))
+        return replace(order, source=source, node=await self._with_room(cluster, fitting[:_HOSTS_ASKED], seen, source))
+
+    async def _with_room(self, cluster: Cluster, nodes: Sequence[Node], seen: Observation, source: str) -> str:
+        """Return the first node whose host has room, if possible one that has the repositories."""
+        hosts = self._backend.hosts(cluster)
+
+        async def room_of(node: Node) -> Room:
+            try:
+                room = await hosts.sandbox(node, key="no-task").room()
+            except DriverError as error:
+                return Room(error.message)
+            other = f"it has the package {room.installed}, and the node runs {source}" * (room.installed != source)
+            return replace(room, problem=room.problem or other)
+
+        rooms = dict(zip((node.name for node in nodes), await on_each(nodes, room_of), strict=True))
+        lacks = {name: choice.lack_of(room, seen.settings) for name, room in rooms.items()}
+        if good := [name for name in rooms if not lacks[name]]:
+            return min(good, key=lambda name: not rooms[name].repositories)
+        raise RefusedError(
+            "; ".join(f"the host of {name} has no room for a sandbox: {lack}" for name, lack in lacks.items()),
+            remedy="make room there, or choose another host with --on",
+        )
+
+    def _job(self, cluster: Cluster, image: Image, order: Comparison) -> Job:
+        act, now = current_act(), self._clock.now()
+        stage = f"waiting until nothing else works on {cluster.name}"
+        return Job(
+            id=str(uuid.uuid4()),
+            cluster_id=cluster.id,
+            project_id=cluster.project_id,
+            kind=JobKind.COMPARE,
+            request=UpgradeRequest(cluster.id, image.id),
+            created_at=now,
+            waits=Wait(WaitKind.OTHER, stage, until=now + timedelta(seconds=_OURS_S)),
+            progress={"stage": stage},
+            act={} if act is None else asdict(act),
+            comparison=order,
+            worker=self._worker,
+        )
+
+    @needs(Right.SEE)  # a check says how the last one has ended
+    async def latest(self, cluster: Cluster, limit: int = 20) -> tuple[Job, ...]:
+        """Return the last comparisons, the newest first."""
+        return await JobStore(self._store.database).of_cluster(cluster.id, JobKind.COMPARE, limit)
+
+    @needs(Right.READ)
+    async def find(self, cluster: Cluster, ref: str) -> Job:
+        """Return a comparison of the cluster by its id, or the newest for `last`. Raises NotFoundError."""
+        newest = await self.latest(cluster, 1) if ref == "last" else ()
+        job = newest[0] if newest else await JobStore(self._store.database).get(spelled(ref))
+        if job is None or job.cluster_id != cluster.id or job.comparison is None:
+            start = command("shardlift compare {} --to VERSION", cluster.name)
+            raise NotFoundError(f"cluster {cluster.name} has no such comparison", remedy=f"`{start}` begins one")
+        return job
+
+    @needs(Right.COMPARE)
+    def examples(self, job: Job) -> tuple[Example, ...] | None:
+        """Return an example with values for each difference. None unless this process has just kept them on request."""
+        return self.private.of_job.get(job.id, Values()).examples
+
+
+def _read(text: str | None) -> QueryFile:
+    file = QueryFile.of(text or "")
+    if text is not None and not file.queries:
+        lines = "".join(f"; line {some(one.names)}: {one.reason}" for one in choice.omitted(file.unread))
+        raise UsageError(
+            f"the queries have no search that Shardlift can read{lines}",
+            field="queries",
+            remedy="give them as in the console of Kibana or Dashboards, as lines for _msearch, or as JSON Lines",
+        )
+    return file
+
+
+def _node(cluster: Cluster, on: str) -> Node:
+    if found := next((node for node in cluster.nodes if on in {node.name, node.address, node.id}), None):
+        return found
+    names = [node.name for node in cluster.nodes]
+    raise UsageError(
+        f"no node of {cluster.name} has this name or address",
+        field="on",
+        value=on,
+        remedy=f"{did_you_mean(on, names)}the sandbox needs the installation of a node: {some(names)}",
+    )
+
+
+def _require_comparable(cluster: Cluster, node: NodeSeen, image: Image) -> None:
+    here, there = release_name(f"{node.engine}:{node.version}"), release_name(image.reference)
+    if node.engine is EngineKind.ELASTICSEARCH and node.version.major < _FIRST_WITHOUT_TYPES:
+        raise RefusedError(f"Shardlift cannot compare {here}, whose indices have types", remedy="compare from 7 on")
+    why = None if node.version == image.version else hop_allowed(node.engine, node.version, image.engine, image.version)
+    if node.engine is not image.engine or why:
+        check = command("shardlift check {} --to {}", cluster.name, image.reference)
+        raise RefusedError(
+            f"{there} cannot start on the data of {here}: {why or 'it is another package'}",
+            remedy=f"compare one hop of one engine at a time; `{check}` shows the hops",
+        )
+
+
+async def _require_data(cluster: Cluster, seen: Observation, samples: Samples, patterns: Sequence[str]) -> None:
+    """Raise an error if a pattern means no index, or if the first index can come neither way."""
+    catalogue, usable = choice.Catalogue(), [one.name for one in seen.indices if not choice.unusable(one)]
+    async for index in samples.described(usable if patterns else ()):
+        catalogue.add(index)
+    for pattern in (one for one in patterns if not one.startswith("-") and not catalogue.meant([one])):
+        why = next((choice.unusable(one) for one in seen.indices if one.name == pattern), "there is no such index")
+        remedy = f"{did_you_mean(pattern, usable)}name open indices, aliases or data streams, with * for any text"
+        raise UsageError(f"{pattern} cannot be compared: {why}", field="indices", value=pattern, remedy=remedy)
+    meant = sorted(catalogue.meant(patterns)) if patterns else usable
+    if not meant:
+        raise RefusedError(f"cluster {cluster.name} has no index to compare", remedy="only its own indices count")
+    if seen.backups.keys().isdisjoint(meant):
+        try:
+            async with aclosing(samples.documents(meant[0])) as pages:
+                await anext(pages, None)
+        except EngineError as error:
+            if error.status == HTTPStatus.FORBIDDEN:
+                role = command("shardlift cluster role {} --compare", cluster.engine)
+                raise RefusedError(
+                    f"no snapshot has the indices of {cluster.name}, and the login may not read a sample of {meant[0]}",
+                    remedy=f"take a snapshot, or give the login the further role that `{role}` prints",
+                ) from None

@@ -1,0 +1,14 @@
+"""Jobs that compare the answers of two versions"""
+
+from __future__ import annotations
+
+import sqlalchemy as sa
+from alembic import op
+
+revision = "0022"
+down_revision = "0021"
+
+
+def upgrade() -> None:
+    op.add_column("job", sa.Column("comparison", sa.Text(), nullable=True))
+    op.add_column("job", sa.Column("worker", sa.Text(), nullable=True))

@@ -1,0 +1,1 @@
+"""The job that compares the answers of two versions. `comparing/` has its pure parts."""

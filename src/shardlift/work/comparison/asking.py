@@ -1,0 +1,131 @@
+"""Gives the same queries to both versions in the sandbox."""
+
+from __future__ import annotations
+
+import asyncio
+import statistics
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from shardlift.comparing.answers import Answer, answer_of, matches_in, of_matches, request_of
+from shardlift.comparing.fields import fields_of, names_of, typical
+from shardlift.comparing.judge import Answers, Seen, comparable, judged, slower
+from shardlift.comparing.made import made_for, with_min_score
+from shardlift.model.comparison import Origin, Query, Request
+from shardlift.work.comparison.bench import Bench, fine, path
+
+_ASKING_S = 1800.0  # for each version; after that, no further queries begin
+_MADE_AT_ONCE, _OWN_AT_ONCE = 200, 20  # the answers to the application's own can be large
+_DOCUMENTS, _RARE_FIELDS = (100, 10, 1), 20
+_RUNS_IF_SLOW = 5
+_ANALYZER = "index.analysis.analyzer."
+
+
+@dataclass(slots=True)
+class Case:
+    query: Query
+    old: Answers = field(default_factory=Answers)
+    new: Answers = field(default_factory=Answers)
+
+
+@dataclass(slots=True)
+class Asking:
+    """`names`: the words of the copied indices that are no data."""
+
+    bench: Bench
+    cases: list[Case] = field(default_factory=list)
+    names: set[str] = field(default_factory=set)
+    _end_s: float = 0
+
+    async def make_queries(self, index: str) -> None:
+        """Add those for an index in the sandbox, whose mappings can be older than those of the cluster."""
+        self.bench.say("making queries from the mappings")
+        found = (await self.bench.do("GET", path(index, "?flat_settings=true"))).body[index]
+        mappings, settings = found["mappings"], found["settings"]
+        analyzers = {key.removeprefix(_ANALYZER).split(".")[0] for key in settings if key.startswith(_ANALYZER)}
+        hits = await self._documents(index, mappings)
+        self.cases += map(Case, await asyncio.to_thread(made_for, index, mappings, sorted(analyzers), hits))
+        self.names |= {index, *analyzers, *names_of(mappings)}
+
+    async def _documents(self, index: str, mappings: Mapping[str, Any]) -> list[Any]:
+        """Return documents from all over the index, and one for each kind of field that these lack."""
+
+        async def hits(queries: Sequence[object], size: int) -> list[Any]:
+            bodies = ({"size": size, "query": one} for one in queries)
+            replies = await self.bench.send([Request("GET", path(index, "/_search"), one) for one in bodies])
+            return [hit for reply in replies if fine(reply) for hit in reply.body["hits"]["hits"]]
+
+        found: list[Any] = []
+        for size in _DOCUMENTS:  # an answer with large documents is cut
+            found = found or await hits([{"function_score": {"random_score": {"seed": 1, "field": "_seq_no"}}}], size)
+        sources = [hit.get("_source", {}) for hit in found]
+        lacking = [one for one in typical(fields_of(mappings), sources) if not (one.nested or one.values(sources))]
+        rare = [{"exists": {"field": one.path}} for one in lacking[:_RARE_FIELDS]]
+        return found + (await hits(rare, 1) if rare else [])
+
+    async def ask_old(self, release: str) -> None:
+        """Ask twice, which shows the noise."""
+        self._end_s = self.bench.clock.elapsed_s() + _ASKING_S
+        await self._round(self.cases, f"asking {release}", old=True)
+        scores = ((one.query, [hit.score or 0 for run in one.old.runs for hit in run.hits]) for one in self.cases)
+        limited = [Case(query) for query in (with_min_score(*pair) for pair in scores) if query]
+        await self._round(limited, f"asking {release}", old=True)
+        self.cases += limited
+        await self._again([one for one in self.cases if comparable(one.old)], release, old=True)
+
+    async def ask_new(self, release: str, without: Iterable[str]) -> list[tuple[Query, Seen]]:
+        """Ask twice, because a new version can vary where the old one did not. Writes come last. Return what differs.
+
+        `without`: indices that it cannot open.
+        """
+        self._end_s, lost = self.bench.clock.elapsed_s() + _ASKING_S, set(without)
+        cases = [one for one in self.cases if comparable(one.old) and lost.isdisjoint(one.query.indices)]
+        reads = [one for one in cases if not one.query.writes]
+        await self._round(reads, f"asking {release}", old=False)
+        await self._again(reads, release, old=False)
+        times = [(one.new.least_ms, one.old.least_ms) for one in reads]
+        factors = [(new + 1) / (old + 1) for new, old in times if new is not None and old is not None]
+        usual = statistics.median(factors or [1])
+        for _ in range(_RUNS_IF_SLOW):
+            slow = [one for one in reads if one.new.least_ms is not None and slower(one.old, one.new, usual)]
+            await self._round(slow, f"timing slow queries of {release}", old=False)
+        await self._round([one for one in cases if one.query.writes], "writing stored documents again", old=False)
+        found = ((one, [*judged(one.query, one.old, one.new), slower(one.old, one.new, usual)]) for one in cases)
+        return [(one.query, seen) for one, all_seen in found for seen in all_seen if seen]
+
+    async def _again(self, cases: Sequence[Case], release: str, *, old: bool) -> None:
+        reads = [one for one in cases if not one.query.writes]
+        await self._round(reads, f"asking {release} again", old=old)
+        pairs = [(one, query) for one in reads if (query := of_matches(one.query, one.old.runs[0]))]
+        answers = await self._answers([query for _, query in pairs], f"counting the matches of {release}", old=old)
+        for (one, _), answer in zip(pairs, answers, strict=False):
+            (one.old if old else one.new).matches = matches_in(answer)
+
+    async def _round(self, cases: Sequence[Case], stage: str, *, old: bool) -> None:
+        for one, answer in zip(cases, await self._answers([one.query for one in cases], stage, old=old), strict=False):
+            (one.old if old else one.new).runs.append(answer)
+
+    async def _answers(self, queries: Sequence[Query], stage: str, *, old: bool) -> list[Answer]:
+        """Return the answers in their order. The last ones are missing if the time is over."""
+        answers: list[Answer] = []
+        for batch in _batches(queries):
+            if self.bench.clock.elapsed_s() > self._end_s:
+                break
+            self.bench.say(stage, done_queries=len(answers), total_queries=len(queries))
+            replies = await self.bench.send([request_of(one, may_write=not old) for one in batch])
+            answers += await asyncio.to_thread(list, map(answer_of, batch, replies))
+        return answers
+
+
+def _batches(queries: Sequence[Query]) -> Iterator[list[Query]]:
+    batch: list[Query] = []
+    weight = 0
+    for one in queries:
+        batch.append(one)
+        weight += 1 if one.origin is Origin.MADE else _MADE_AT_ONCE // _OWN_AT_ONCE
+        if weight >= _MADE_AT_ONCE:
+            yield batch
+            batch, weight = [], 0
+    if batch:
+        yield batch

@@ -1,0 +1,65 @@
+"""The engine in the sandbox, as the parts of a comparison use it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from typing import Any
+from urllib.parse import quote
+
+from shardlift.comparing.answers import reason_of
+from shardlift.comparing.privacy import masked
+from shardlift.errors import DriverError
+from shardlift.hosts.protocol import Sandbox
+from shardlift.model.comparison import Origin, Query, Reply, Request
+from shardlift.system.clock import Clock
+
+QUERY_S, WORK_S = 60, 900
+_ALIVE = Request("GET", "/_cluster/health?filter_path=cluster_name")
+
+
+def path(index: str, rest: str = "") -> str:
+    return f"/{quote(index, safe='')}{rest}"
+
+
+def fine(reply: Reply) -> bool:
+    return HTTPStatus.OK <= reply.status < HTTPStatus.MULTIPLE_CHOICES
+
+
+def refusal(reply: Reply, names: Collection[str] = ()) -> str:
+    """Return why the engine has refused a request of ours, without values."""
+    said = reason_of(reply.body.get("error")) if isinstance(reply.body, dict) else ""
+    return masked(said, Query(Origin.MADE, (), {}), names) or "it has not answered in time"
+
+
+@dataclass(slots=True)
+class Bench:
+    """`progress`: what happens now, as `Job.progress` has it."""
+
+    sandbox: Sandbox
+    clock: Clock
+    progress: Mapping[str, object] = field(default_factory=dict)
+
+    def say(self, stage: str, **counts: int) -> None:
+        self.progress = {"stage": stage, **counts}
+
+    async def send(self, requests: Sequence[Request], each_s: int = QUERY_S) -> list[Reply]:
+        """Raises DriverError if the engine has ended."""
+        replies = await self.sandbox.ask(requests, each_s=each_s)
+        if replies and not replies[-1].status and not (await self.sandbox.ask([_ALIVE], each_s=QUERY_S))[0].status:
+            raise DriverError(
+                f"the engine in the sandbox has ended or hangs, at: {self.progress.get('stage')}",
+                remedy="it may lack memory: choose a larger host with --on, or fewer indices with --indices",
+            )
+        return replies
+
+    async def do(self, method: str, address: str, body: Mapping[str, Any] | str | None = None) -> Reply:
+        """Send one request that may take minutes."""
+        return (await self.send([Request(method, address, body)], WORK_S))[0]
+
+    async def ready(self) -> None:
+        """Wait for the election. Raises DriverError unless the sandbox itself answers."""
+        reply = await self.do("GET", "/_cluster/health?master_timeout=120s&wait_for_events=languid&timeout=120s")
+        if not isinstance(reply.body, dict) or reply.body.get("cluster_name") != "sandbox":
+            raise DriverError(f"the engine in the sandbox is not ready: {refusal(reply)}", remedy="try again")

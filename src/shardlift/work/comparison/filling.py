@@ -1,0 +1,133 @@
+"""Fills the sandbox with indices: from their newest snapshot if the host can read it, or else with a sample."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from typing import Any
+from urllib.parse import quote
+
+from shardlift.comparing.choice import AT_REST, NOT_RESTORED, SAMPLE_BYTES, SAMPLE_DOCUMENTS, Choice, sample_index
+from shardlift.comparing.fields import names_of
+from shardlift.engine.protocol import Samples
+from shardlift.errors import EngineError
+from shardlift.model import BackupSeen
+from shardlift.model.comparison import Copied, Described
+from shardlift.text.printed import command
+from shardlift.work.comparison.bench import Bench, fine, path, refusal
+
+_FILLING_S = 1800.0  # after that, no further index begins
+
+
+def may_not_read(engine: str) -> str:
+    return f"the login may not read it; `{command('shardlift cluster role {} --compare', engine)}` prints the role"
+
+
+@dataclass(slots=True)
+class Filling:
+    """`backups`: by index. `repositories`: their definitions. `left_out`: why, by index."""
+
+    bench: Bench
+    samples: Samples
+    engine: str
+    backups: Mapping[str, BackupSeen]
+    repositories: Mapping[str, Mapping[str, Any]]
+    left_out: dict[str, str] = field(default_factory=dict)
+    notes: list[str] = field(default_factory=list)
+    _registered: dict[str, bool] = field(default_factory=dict)
+
+    async def fill(self, choice: Choice) -> list[Copied]:
+        """Return what the sandbox has in the end. All of it is on its disk."""
+        copied, end_s = [], self.bench.clock.elapsed_s() + _FILLING_S
+        described = {one.name: one async for one in self.samples.described(choice.indices)}
+        for name in choice.indices:
+            if name not in described or self.bench.clock.elapsed_s() > end_s:
+                self.left_out[name] = "the time for the copies is over" if name in described else "it was deleted"
+                continue
+            snapshot = await self._restored(name) if name in choice.whole else ""
+            if why := "" if snapshot else await self._sample(described[name]):
+                self.left_out[name] = why
+                await self.bench.do("DELETE", path(name))
+                continue
+            await self.bench.do("POST", path(name, "/_refresh"))
+            copied.append(Copied(name, (await self.bench.do("GET", path(name, "/_count"))).body["count"], snapshot))
+        await self.bench.do("POST", "/_flush?expand_wildcards=all")
+        return copied
+
+    async def _restored(self, index: str) -> str:
+        """Return the snapshot from which the index has come, empty if that is not possible."""
+        backup = self.backups[index]
+        if not await self._readable(backup.repository):
+            return ""
+        self.bench.say(f"restoring {index} from the snapshot {backup.snapshot}")
+        address = f"/_snapshot/{quote(backup.repository, safe='')}/{quote(backup.snapshot, safe='')}/_restore"
+        body = {
+            "indices": [index],
+            "include_global_state": False,
+            "include_aliases": False,
+            "index_settings": AT_REST,
+            "ignore_index_settings": NOT_RESTORED,
+        }
+        reply = await self.bench.do("POST", f"{address}?wait_for_completion=true", body)
+        shards = reply.body["snapshot"]["shards"] if fine(reply) else None
+        if shards and shards["successful"] == shards["total"] > 0:
+            return backup.snapshot
+        why = f"{shards['failed']} of {shards['total']} shards failed" if shards else refusal(reply, {index})
+        self.notes.append(f"The snapshot {backup.snapshot} did not restore {index} in the sandbox: {why}")
+        await self.bench.do("DELETE", path(index))
+        return ""
+
+    async def _readable(self, repository: str) -> bool:
+        """Register the repository in the sandbox. Without a network, only one in a folder can work."""
+        if repository not in self._registered:
+            found, address = self.repositories.get(repository, {}), f"/_snapshot/{quote(repository, safe='')}"
+            why = f"it has the type {found.get('type')}, and the sandbox has no network"
+            if found.get("type") == "fs":
+                body = {"type": "fs", "settings": {**found["settings"], "readonly": True}}
+                reply = await self.bench.do("PUT", f"{address}?verify=false", body)
+                why = "" if fine(reply) else "this host does not have its folder in path.repo"
+            self._registered[repository] = not why
+            self.notes += [f"The sandbox cannot read the repository {repository}: {why}"] * bool(why)
+        return self._registered[repository]
+
+    async def _sample(self, index: Described) -> str:
+        """Copy the first documents of the index. Return why that is not possible, empty if it has worked."""
+        if index.mappings.get("_source", {}).get("enabled") is False:
+            return "a sample needs _source"
+        names = {index.name, *names_of(index.mappings)}
+        if not fine(reply := await self.bench.do("PUT", path(index.name), sample_index(index))):
+            return f"the sandbox cannot create it: {refusal(reply, names)}"
+        documents = sent_bytes = refused = 0
+        try:
+            async with aclosing(self.samples.documents(index.name)) as pages:
+                async for page in pages:
+                    self.bench.say(f"copying a sample of {index.name}", done_documents=documents)
+                    lines = _lines(hits := page[: SAMPLE_DOCUMENTS - documents])
+                    refused += await self._write(index.name, lines, len(hits)) if lines else 0
+                    documents, sent_bytes = documents + len(hits), sent_bytes + len(lines)
+                    if documents >= SAMPLE_DOCUMENTS or sent_bytes >= SAMPLE_BYTES:
+                        break
+        except EngineError as error:
+            forbidden = error.status == HTTPStatus.FORBIDDEN
+            return (
+                may_not_read(self.engine) if forbidden else f"the cluster did not give its documents: {error.message}"
+            )
+        if refused and refused < documents:
+            self.notes.append(f"The sandbox has refused {refused:,} of {documents:,} documents of {index.name}")
+        return "the present version refuses its documents as they are stored" if refused == documents > 0 else ""
+
+    async def _write(self, index: str, lines: str, count: int) -> int:
+        """Return how many documents the sandbox has refused."""
+        reply = await self.bench.do("POST", path(index, "/_bulk?filter_path=items.*.error.type"), lines)
+        return len(reply.body.get("items", ())) if fine(reply) else count
+
+
+def _lines(hits: Sequence[Mapping[str, Any]]) -> str:
+    def pair(hit: Mapping[str, Any]) -> str:
+        routing = {"routing": hit["_routing"]} if "_routing" in hit else {}
+        return f"{json.dumps({'create': {'_id': hit['_id'], **routing}})}\n{json.dumps(hit.get('_source', {}))}\n"
+
+    return "".join(map(pair, hits))

@@ -1,0 +1,115 @@
+"""The stage of a job that compares. After a crash it begins anew, because its queries and answers were in memory."""
+
+from __future__ import annotations
+
+import asyncio
+import traceback
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+import structlog
+
+from shardlift.errors import DriverError, NotFoundError, ShardliftError
+from shardlift.execution.supervision import supervised
+from shardlift.hosts.protocol import Sandbox
+from shardlift.model.comparison import Example, Outcome
+from shardlift.model.job import Job
+from shardlift.store.jobs import gave_way
+from shardlift.work.comparison.bench import Bench
+from shardlift.work.comparison.private import Values
+from shardlift.work.comparison.run import DEADLINE_S, Run
+from shardlift.work.job_context import JobContext
+
+_SIGNS_OF_LIFE = 10  # within one deadline
+
+_log = structlog.get_logger(__name__)
+
+
+async def compare(ctx: JobContext, job: Job) -> None:
+    """Compare, store the outcome, and remove the sandbox. It ends as soon as other work wants the cluster."""
+    assert job.comparison is not None, "each job of this kind has one"
+    if job.comparison.outcome is not None:
+        return await remove_sandbox(ctx, job)
+    bench = Bench(_sandbox(ctx, job), ctx.admission.clock, job.progress)
+    said: Mapping[str, object] = job.progress
+
+    async def tick() -> None:
+        nonlocal said
+        await ctx.unless_aborted(job)
+        cluster_id = job.cluster_id
+        if await ctx.admission.store.running_tasks(cluster_id) or len(await ctx.jobs.active_on(cluster_id)) > 1:
+            raise gave_way()
+        if (progress := bench.progress) != said:
+            await ctx.journal.job_progress(job.id, progress)
+            said = progress
+
+    alive = asyncio.create_task(_keep_alive(bench))
+    try:
+        await tick()
+        outcome, examples = await supervised(_outcome(ctx, job, bench), tick)
+    except asyncio.CancelledError:  # the process ends, or has lost the lease
+        if ctx.journal.lease.certain():
+            await _remove(ctx, job)
+        raise
+    finally:
+        alive.cancel()
+    await ctx.journal.job_compared(job.id, replace(job.comparison, outcome=outcome))
+    ctx.private.ended(job.id, examples)
+    await ctx.journal.job_progress(job.id, {"stage": "deleting the sandbox"})
+    return await _remove(ctx, job)
+
+
+async def _outcome(ctx: JobContext, job: Job, bench: Bench) -> tuple[Outcome, tuple[Example, ...]]:
+    order, backend = job.comparison, ctx.admission.backend
+    assert order is not None, "each job of this kind has one"
+    values = ctx.private.of_job.get(job.id, Values())
+    if order.file_digest and not values.queries:
+        raise ShardliftError(
+            "the queries of the file were only in the memory of a process that has ended", remedy="compare again"
+        )
+    target = backend.target(ctx.cluster, order.target)
+    async with backend.engine(ctx.cluster) as engine:
+        assert engine.samples is not None, "the request has made sure"
+        try:
+            return await Run(order, target, values.queries, engine, engine.samples, bench).outcome()
+        except ShardliftError:
+            raise
+        except Exception as error:  # noqa: BLE001  (its text can have values, which no log and no job may get)
+            frames = traceback.extract_tb(error.__traceback__)[-3:]
+            places = ", ".join(f"{Path(one.filename).name}:{one.lineno}" for one in frames)
+            raise ShardliftError(
+                f"an unexpected {type(error).__name__} at {places}", remedy="please report it"
+            ) from None
+
+
+async def _keep_alive(bench: Bench) -> None:
+    """Renew the deadline of the sandbox while it starts, restores, or waits for the end of `--listen`."""
+    while True:  # until it is cancelled
+        await bench.clock.sleep(DEADLINE_S / _SIGNS_OF_LIFE)
+        with suppress(DriverError):  # there is none yet, or the work itself will notice
+            await bench.sandbox.ask([], each_s=1)
+
+
+async def remove_sandbox(ctx: JobContext, job: Job) -> None:
+    """Delete all that is left of a comparison that cannot go on."""
+    ctx.private.ended(job.id)
+    await _remove(ctx, job)
+
+
+async def _remove(ctx: JobContext, job: Job) -> None:
+    """The releases on the host stay if a task may need them."""
+    _, newest = await ctx.admission.store.tasks(job.cluster_id, limit=1)
+    try:
+        await _sandbox(ctx, job).remove(tidy=not any(task.may_go_on for task in newest))
+    except (DriverError, NotFoundError) as error:
+        _log.warning("the sandbox stays until its deadline", cluster=ctx.cluster.name, error=error.message)
+
+
+def _sandbox(ctx: JobContext, job: Job) -> Sandbox:
+    assert job.comparison is not None, "each job of this kind has one"
+    node = next((one for one in ctx.cluster.nodes if one.name == job.comparison.node), None)
+    if node is None:
+        raise NotFoundError(f"cluster {ctx.cluster.name} has no node {job.comparison.node} any more")
+    return ctx.admission.backend.hosts(ctx.cluster).sandbox(node, key=job.id)

@@ -1,0 +1,221 @@
+"""Comparisons on real hosts: OpenSearch 2.19.4 with 3.4.0, and Elasticsearch 7.17 with 8.19.0."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import signal
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from shardlift.engine.roles import role_of
+from shardlift.hosts.agent.systemd import HostAgent
+from shardlift.hosts.ssh.commands import SshHosts
+from shardlift.hosts.ssh.sandbox import UnitSandbox
+from shardlift.model import EngineKind, SshLogin
+from shardlift.model.comparison import Request
+from tests.engine.server import probed
+from tests.hosts import shop
+from tests.hosts.books import Books
+from tests.hosts.rack import BACKUPS, Rack, address
+from tests.hosts.shop import SECRET
+from tests.hosts.small import TARGETS, open_small_books
+from tests.hosts.upgrades import UPGRADE_S, adopt, log_in, nothing_left, refused
+
+Shop = Callable[[str], Books]
+# What the engines were seen to answer differently: the change, and words of its finding.
+DIFFERENCES = {
+    "opensearch": [
+        ("scores", "a common factor of 0.45"),
+        ("total", "min_score"),
+        ("scores", "the score 1"),
+        ("order", "at the top by score"),
+        ("total", "Regular expressions with ~"),
+        ("format", "written in another way"),
+        ("fails", "failed to parse date field"),
+        ("write", "failed to parse field [sent]"),
+    ],
+    "elasticsearch": [
+        *(("fails", words) for words in ("_id field", "[interval]", "[_term]", "[common]", "[type]")),
+        ("fails", "[strictDateOptionalTime]"),
+        ("warning", "from and to"),
+        ("warning", "[force_source]"),
+        ("total", "terminate_after"),
+    ],
+}
+OWN = f"""\
+GET shop-next/_search
+{{"query": {{"regexp": {{"tag": "~({SECRET}-tag)"}}}}, "sort": ["_id"]}}
+
+DELETE shop
+GET sh*/_count
+{{"query": {{"range": {{"sold": {{"gte": "now-30y/d"}}}}}}}}
+GET shop/_search
+{{"query": {{"function_score": {{"random_score": {{}}}}}}}}
+GET shop/_search
+{{"aggs": {{"{SECRET}": {{"percentiles": {{"field": "price"}}}}}}}}
+"""
+_REPOSITORY = f"sudo find {BACKUPS} -printf '%p %T@\\n' -type f -exec sha256sum {{}} + | sort"
+_SANDBOX = "/var/lib/shardlift-host/sandbox"
+# What the engine's user can do in the namespaces of the sandbox. h2 is a host of the rack.
+_ABILITIES = f"""
+sudo nsenter -t $(systemctl show -p MainPID --value shardlift-sandbox-node) -n -m \\
+    setpriv --reuid opensearch --regid opensearch --init-groups bash -c '
+    timeout 2 bash -c ": </dev/tcp/{address("h2")}/22" 2>/dev/null && echo network
+    test -w {BACKUPS} && echo repository
+    test -e /etc/opensearch/opensearch.yml && grep -c security /etc/opensearch/opensearch.yml'
+timeout 2 bash -c ': </dev/tcp/127.0.0.1/19200' 2>/dev/null && echo reached
+sudo stat -c '%U %G %a' /var/lib/opensearch {_SANDBOX}/data1
+"""
+
+
+@pytest.fixture
+def shop_of(rack: Rack, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> Shop:
+    """Takes an engine, and returns one node of it with the data. Its login has the printed role, and no more."""
+
+    def adopted(engine: str) -> Books:
+        books = open_small_books(rack, engine, 1, role_of(EngineKind(engine), samples=True))
+        shop.fill(books)
+        books.call("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()
+        log_in(books, monkeypatch)
+        adopt(books, fast_home)
+        return books
+
+    return adopted
+
+
+def missed(found: dict[str, Any], engine: str) -> list[tuple[str, str]]:
+    made = [one for one in found["differences"] if "made" in one["queries"]]
+    print(
+        *(f"{one['change']}: {one['title']}: {one['old']} -> {one['new']} {one['queries']}" for one in made), sep="\n"
+    )
+    said = [(one["change"], f"{one['title']} {one['new']}") for one in made]
+    return [
+        (change, words) for change, words in DIFFERENCES[engine] if not any(change == a and words in b for a, b in said)
+    ]
+
+
+def sources(found: dict[str, Any]) -> dict[str, str]:
+    return {one["index"]: one["snapshot"] for one in found["copied"]}
+
+
+def with_secret(*folders: Path) -> list[str]:
+    files = [file for folder in folders for file in folder.rglob("*") if file.is_file()]
+    return sorted(file.name for file in files if SECRET.encode() in file.read_bytes())
+
+
+@pytest.mark.parametrize("engine", DIFFERENCES)
+async def test_each_difference_is_found_in_a_sample_and_in_a_snapshot(
+    shop_of: Shop, fast_home: Path, tmp_path: Path, engine: str
+) -> None:
+    books, to, report = shop_of(engine), TARGETS[engine], tmp_path / "report.html"
+    (tmp_path / "own.txt").write_text(OWN)
+    options = ("--queries", str(tmp_path / "own.txt"), "--report", str(report))
+    assert "Not compared" in refused(fast_home, "check", "books", "--to", to)
+    async with probed([books.url], books.ca):
+        found = await asyncio.to_thread(shop.compare, fast_home, tmp_path, to, *options)
+        assert (missed(found, engine), sources(found)) == ([], {"books": "", "letters": "", "shop": ""})
+        assert [one["lines"] for one in found["differences"] if "file" in one["queries"] and one["breaks"]] == [[1]]
+        assert found["compared"]["file"] == 4
+        assert with_secret(fast_home, tmp_path) == ["own.txt"]
+
+        await asyncio.to_thread(shop.take_snapshot, books)
+        before = books.rack.run("h1", _REPOSITORY)
+        found = await asyncio.to_thread(shop.compare, fast_home, tmp_path, to, *options, "--show-values")
+    assert (missed(found, engine), set(sources(found).values()), found["notes"]) == ([], {"nightly"}, [])
+    assert books.rack.run("h1", _REPOSITORY) == before
+    assert with_secret(fast_home, tmp_path) == ["output", "own.txt", "report.html"]
+    assert SECRET not in books.rack.run("h1", "sudo journalctl --no-pager")
+    assert "fail or find other documents" in refused(fast_home, "check", "books", "--to", to)
+    await nothing_left(books.rack, books.hosts)
+
+
+@pytest.mark.parametrize("engine", DIFFERENCES)
+async def test_the_same_release_and_a_patch_give_no_finding(
+    shop_of: Shop, fast_home: Path, tmp_path: Path, engine: str
+) -> None:
+    """The snapshot of the last two runs has deleted documents, which a merge would drop."""
+    books = shop_of(engine)
+    shop.offer_patch(books)
+    (tmp_path / "own.txt").write_text(OWN)
+    targets = [books.version, *[shop.PATCH] * (engine == "opensearch")]
+    async with probed([books.url], books.ca):
+        for run in range(3):
+            for to in targets:
+                options = (to, "--queries", str(tmp_path / "own.txt"))
+                found = await asyncio.to_thread(shop.compare, fast_home, tmp_path, *options)
+                print(to, found["compared"], sources(found))
+                assert (found["differences"], found["compared"]["made"] > 100) == ([], True)
+            if not run:
+                await asyncio.to_thread(shop.delete_some, books)
+                await asyncio.to_thread(shop.take_snapshot, books)
+
+
+async def test_a_comparison_ends_at_any_time_and_leaves_nothing(shop_of: Shop, fast_home: Path, tmp_path: Path) -> None:
+    books = shop_of("opensearch")
+    rack, to = books.rack, books.version
+    running = shop.begin(fast_home, tmp_path, to, "--listen", "10m")
+    running.says("listening")
+    owners = ["opensearch opensearch 750"] * 2
+    assert rack.run("h1", _ABILITIES).splitlines() == ["0", *owners], "no network, repository, or way in"
+    running.send_signal(signal.SIGINT)
+    assert running.wait(UPGRADE_S) == 130
+    await nothing_left(rack, books.hosts)
+
+    running = shop.begin(fast_home, tmp_path, to, "--indices", "shop,letters")
+    running.says("starting")
+    running.send_signal(signal.SIGKILL)
+    running = shop.begin(fast_home, tmp_path, to, "--indices", "shop,letters", "--json")
+    running.says("asking")
+    rack.run("h1", "sudo rm /etc/opensearch/dull.txt")  # the second start lacks the word list
+    assert running.wait(UPGRADE_S) == 3
+    (finding,) = json.loads((tmp_path / "output").read_text())["differences"]
+    assert (sorted(finding["indices"]), "dull.txt" in finding["new"]) == (["letters", "shop"], True), finding
+    await nothing_left(rack, books.hosts)
+
+    running = shop.begin(fast_home, tmp_path, to, "--listen", "10m")
+    running.says("starting")
+    refused(fast_home, "check", "books", "--to", TARGETS["opensearch"], "--rehearse")
+    assert (running.wait(UPGRADE_S), "has given way" in running.errors.read_text()) == (5, True)
+    await nothing_left(rack, books.hosts)
+
+
+async def test_the_host_deletes_the_data_after_its_deadline_and_after_a_power_cut(rack: Rack) -> None:
+    books = open_small_books(rack, "opensearch", 1)
+    hosts = SshHosts(SshLogin(), config=str(rack.home / "ssh_config"))
+    sandbox = UnitSandbox(HostAgent(hosts.host("h1")), "opensearch.service", "one", None)
+    left = f"sudo ls -d {_SANDBOX} /etc/tmpfiles.d/shardlift* 2>/dev/null; pgrep -cf '[E]node.name=sandbox'; true"
+    try:
+        assert await sandbox.start(f"opensearch:{books.version}", heap_mib=512, deadline_s=60, keeps_data=False) is None
+        (reply,) = await sandbox.ask([Request("GET", "/")], each_s=60)
+        assert (reply.body["cluster_name"], _SANDBOX in rack.run("h1", left)) == ("sandbox", True)
+        rack.run("h1", f"timeout 120 sudo sh -c 'while test -e {_SANDBOX}; do sleep 1; done'")
+        assert rack.run("h1", left).split() == ["0"]
+
+        start = sandbox.start(f"opensearch:{books.version}", heap_mib=512, deadline_s=600, keeps_data=False)
+        starting = asyncio.create_task(start)
+        await asyncio.to_thread(rack.run, "h1", f"until sudo test -e {_SANDBOX}/node; do sleep 0.2; done")
+        rack.kill("h1")
+        starting.cancel()
+        rack.boot("h1")
+        assert rack.run("h1", left).split() == ["0"]
+    finally:
+        await hosts.close()
+
+
+def test_what_cannot_work_is_refused_before_anything_starts(
+    small_books: Callable[[str, int], Books], fast_home: Path
+) -> None:
+    books = small_books("opensearch", 1)
+    books.call("PUT", "/books").raise_for_status()
+    words = ("compare", "books", "--to", "3.4.0", "--json")
+    assert "cluster role opensearch --compare" in refused(fast_home, *words)
+    shop.take_snapshot(books)
+    books.rack.run(
+        "h1", "sudo mkdir /var/lib/shardlift-host && sudo mount -t tmpfs -o size=1g x /var/lib/shardlift-host"
+    )
+    assert "the sandbox needs 2.3 GiB more" in refused(fast_home, *words, "--on", address("h1"))
+    assert books.rack.run("h1", "sudo ls -A /var/lib/shardlift-host") == ""
