@@ -8,9 +8,9 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 
-from shardlift.engine.roles import role_of, way_back_role
+from shardlift.engine.roles import comparison_role, role_of, way_back_role
 from shardlift.model import EngineKind
-from tests.answers.recording import ADMIN, READER, RESTORER, UPGRADER, Facts
+from tests.answers.recording import ADMIN, COMPARER, READER, RESTORER, UPGRADER, Facts
 from tests.answers.stage import Running
 from tests.engine import secured
 from tests.engine.cluster import RealCluster, real_cluster
@@ -19,7 +19,11 @@ from tests.engine.reindex_module import add_reindex
 SECURED = ("opensearch:2.19.4", "opensearch:3.4.0", "elasticsearch:7.17.29", "elasticsearch:8.19.21")
 PLAIN = ("opensearch:1.3.20", "elasticsearch:6.8.23", "elasticsearch:9.2.4")
 _WITH_REINDEX = ("opensearch:2.19.4", "elasticsearch:7.17.29")
-_OWN = {UPGRADER: ("upgrader", "Another-horse-5"), RESTORER: ("restorer", "A-third-horse-2")}
+_OWN = {
+    UPGRADER: ("upgrader", "Another-horse-5"),
+    RESTORER: ("restorer", "A-third-horse-2"),
+    COMPARER: ("comparer", "The-last-horse-8"),
+}
 _LOGINS = {ADMIN: secured.ADMIN, READER: secured.LOGIN, **_OWN}
 # Without tombstones, the files of a deleted index are a dangling index.
 _SETTINGS = """
@@ -73,16 +77,20 @@ async def _secured(reference: str) -> AsyncIterator[Running]:
             add_reindex(engine, reference)
         if kind is EngineKind.ELASTICSEARCH:
             users = "".join(f"{user}:{secured.bcrypt(password)}\n" for user, password in _OWN.values())
-            for name, lines in (("users", users), ("users_roles", f"upgrades:{','.join(_OWN)}\n")):
+            holders = f"upgrades:{UPGRADER},{RESTORER}\ncompare:{COMPARER}\n"
+            for name, lines in (("users", users), ("users_roles", holders)):
                 (config / name).write_text(f"{(config / name).read_text()}{lines}")
-            (config / "roles.yml").write_text(f"shardlift: {json.dumps(role_of(kind))}\nupgrades: {json.dumps(role)}\n")
+            roles = {"shardlift": role_of(kind), "upgrades": role, "compare": role_of(kind, samples=True)}
+            (config / "roles.yml").write_text("".join(f"{name}: {json.dumps(one)}\n" for name, one in roles.items()))
 
     with secured.secured_cluster(reference, count=2, before_start=before_start) as cluster:
         if kind is EngineKind.OPENSEARCH:
             api = "/_plugins/_security/api"
             cluster.call("PUT", f"{api}/roles/upgrades", role).raise_for_status()
             cluster.call("PUT", f"{api}/roles/way_back", way_back_role(kind)).raise_for_status()
-            for by, roles in ((UPGRADER, ["upgrades"]), (RESTORER, ["upgrades", "way_back"])):
+            cluster.call("PUT", f"{api}/roles/compare", comparison_role(kind)).raise_for_status()
+            held = {UPGRADER: ["upgrades"], RESTORER: ["upgrades", "way_back"], COMPARER: ["shardlift", "compare"]}
+            for by, roles in held.items():
                 login = {"password": _OWN[by][1], "opendistro_security_roles": roles}
                 cluster.call("PUT", f"{api}/internalusers/{by}", login).raise_for_status()
         facts = Facts(reference, "", "", secured=True, reindex=reindex, repositories="", folder=str(cluster.folder))

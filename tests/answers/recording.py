@@ -24,7 +24,7 @@ from tests.engine.cluster import shared_images
 DATA = Path(__file__).parent.parent / "data" / "answers"
 FOLDER = "/srv/test"  # stands for the folder of the nodes
 HOW = "record again with `PYTHONPATH=. .venv/bin/python tools/record_answers.py`"
-READER, UPGRADER, RESTORER, ADMIN = LOGINS = "reader", "upgrader", "restorer", "admin"
+READER, UPGRADER, RESTORER, COMPARER, ADMIN = LOGINS = "reader", "upgrader", "restorer", "comparer", "admin"
 
 
 @dataclass(frozen=True)

@@ -96,8 +96,6 @@ def _has_ended(state: Any) -> bool:
 
 async def scene_broken_restore(stage: Stage) -> None:
     """The repository has lost files, so each try of the shard fails."""
-    if stage.facts.since(None, "3.0.0"):
-        return  # it keeps these files in other folders
     await stage.index("books", {"index.allocation.max_retries": 1}, pages=1)
     await _saved(stage)
     await stage.damage("own")

@@ -2,20 +2,20 @@
 
 The same code runs on real nodes, where it is recorded, and in `make test` on the recorded answers. Use the weakest
 login with which Shardlift makes the call: `reader` for `check URL`, `upgrader` for tasks, `restorer` for the ways
-back, else `admin`.
+back, `comparer` for samples, else `admin`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 
-from tests.answers import cluster_scenes, index_scenes, restore_scenes, snapshot_scenes
+from tests.answers import cluster_scenes, index_scenes, restore_scenes, sample_scenes, snapshot_scenes
 from tests.answers.recording import Exchange
 from tests.answers.stage import Running, Stage, live
 
 SCENES: dict[str, Callable[[Stage], Awaitable[None]]] = {
     name.removeprefix("scene_"): scene
-    for module in (cluster_scenes, index_scenes, snapshot_scenes, restore_scenes)
+    for module in (cluster_scenes, index_scenes, snapshot_scenes, restore_scenes, sample_scenes)
     for name, scene in vars(module).items()
     if name.startswith("scene_")
 }

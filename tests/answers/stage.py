@@ -25,6 +25,7 @@ from shardlift.engine.transport import Transport
 from shardlift.system.cache import Cache
 from tests.answers.recording import (
     ADMIN,
+    COMPARER,
     LOGINS,
     READER,
     RESTORER,
@@ -42,7 +43,7 @@ _WAIT_S = 90
 
 
 class Stage:
-    """Shardlift's client with four logins: the printed roles, and an administrator.
+    """Shardlift's client with five logins: the printed roles, and an administrator.
 
     The methods bring the cluster into a state. Here they do nothing, because the answers are known.
     """
@@ -51,10 +52,10 @@ class Stage:
         self.facts, self.a, self.b = facts, facts.a, facts.b
         self.transports = transports
         self.reader, self.upgrader, self.admin = (RestEngine(transports[by]) for by in (READER, UPGRADER, ADMIN))
-        self.restorer = RestEngine(transports[RESTORER])
+        self.restorer, self.comparer = RestEngine(transports[RESTORER]), RestEngine(transports[COMPARER])
 
     async def close(self) -> None:
-        for engine in (self.reader, self.upgrader, self.restorer, self.admin):
+        for engine in (self.reader, self.upgrader, self.restorer, self.comparer, self.admin):
             await engine.close()
 
     async def do(self, request: str, body: object = None) -> None:
@@ -173,7 +174,7 @@ class _Live(Stage):
             self._end.callback(shutil.rmtree, one)
 
     async def damage(self, repository: str) -> None:
-        _delete(Path(self.facts.repositories, repository), "indices/*/*/__*")
+        _delete(Path(self.facts.repositories, repository), "**/indices/*/*/__*")
 
     async def freeze(self, node: str) -> None:
         (found,) = (await self.send(f"GET _nodes/{node}/jvm"))["nodes"].values()

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import json
 import random
+import re
+import shutil
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import httpx
 
+from shardlift.images.catalogue import Catalogue
+from shardlift.images.store import ImageStore
+from tests.engine.cluster import shared_images
 from tests.engine.secured import ADMIN
 from tests.hosts import packages
 from tests.hosts.base import complete
@@ -94,8 +99,18 @@ def take_snapshot(books: Books) -> None:
 
 def patch_release() -> Path:
     """Return a repository for apt with PATCH. Call it before this process is on the network of the hosts."""
-    make = partial(packages._make_debs, references=[PATCH], fill=packages._fill)
+    make = partial(packages._make_debs, references=[PATCH], fill=_without_security)
     return complete(packages.share() / "repo-patch", make)
+
+
+def _without_security(reference: str, root: Path) -> Path:
+    """No source of ours has the security plugin of this release. The sandbox would switch it off."""
+    store, image = ImageStore(shared_images()), Catalogue(shared_images()).find(reference)
+    store.pull(image)
+    engine = Path(shutil.copytree(store.unpack(image), root / str(image.version), symlinks=True))
+    options = engine / "config/jvm.options"
+    options.write_text(re.sub("(?m)^.*jdk.incubator.vector.*\n", "", options.read_text()))
+    return engine
 
 
 def offer_patch(books: Books) -> None:

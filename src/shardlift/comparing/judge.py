@@ -129,8 +129,8 @@ def _ranking(query: Query, old: Sequence[Hit], new: Sequence[Hit]) -> Iterator[S
         kind = "score" if by_score else "sort"
         yield Seen(Change.ORDER, f"the first {counted(len(old), 'hit')}", said, (_ids(old), _ids(new)), kind=kind)
     elif not same_keys:
-        before, after = ([one.sort for one in hits[:_SHOWN]] for hits in (old, new))
-        yield Seen(Change.FORMAT, "sort values", "others", (_json(before), _json(after)), kind="sort")
+        values = _json([one.sort for one in old[:_SHOWN]]), _json([one.sort for one in new[:_SHOWN]])
+        yield Seen(Change.FORMAT, "sort values", "others", values, kind="sort")
     scores = {one.id: one.score for one in new}
     pairs = [(one.score, after) for one in old if one.score and (after := scores.get(one.id))]
     factors = [after / before for before, after in pairs]
@@ -145,8 +145,7 @@ def _same_order(old: Sequence[Hit], new: Sequence[Hit], *, skips: bool) -> bool:
     """Return whether only hits that were equal have changed places. Those at an end of the page can have any twin."""
     ranks = [0]
     for before, hit in pairwise(old):
-        keys = [(one.score,) if one.sort is None else one.sort for one in (before, hit)]
-        ranks.append(ranks[-1] + any(_changed(*keys, "", 0)))
+        ranks.append(ranks[-1] + any(_changed(before.sort or before.score, hit.sort or hit.score, "", 0)))
     rank_of = {hit.id: rank for hit, rank in zip(old, ranks, strict=True)}
     ends = {ranks[-1], *[0] * skips}
     return all(rank_of.get(hit.id, rank if rank in ends else -1) == rank for hit, rank in zip(new, ranks, strict=False))

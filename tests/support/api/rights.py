@@ -30,6 +30,9 @@ _ROUTES = {
         GET A/clusters; GET A/clusters/{cluster}; GET A/clusters/{cluster}/activities; GET A/clusters/{cluster}/targets
         GET A/clusters/{cluster}/tasks; GET A/clusters/{cluster}/route; GET A/clusters/{cluster}/spare-hosts
         GET A/clusters/{cluster}/restores
+        GET A/clusters/{cluster}/comparisons/{comparison}; GET A/clusters/{cluster}/comparisons/{comparison}/report
+        GET /clusters/{name}/comparisons/{comparison}; GET /live/clusters/{name}/comparisons/{comparison}
+        GET /clusters/{name}/comparisons/{comparison}/report
         GET A/clusters/{cluster}/snapshots; GET A/clusters/{cluster}/events; GET A/groups/{group_id}
         GET A/tasks/{task_id}; GET A/tasks/{task_id}/plan; GET A/tasks/{task_id}/events
         GET A/status; GET A/clusters/{cluster}/status; GET A/tasks/{task_id}/status
@@ -102,6 +105,10 @@ _ROUTES = {
         POST A/clusters/{cluster}/replace {"node": "none", "host": "host.invalid"}
         POST /clusters/{name}/nodes/replace {"node": "none", "host": "host.invalid"}
         POST /clusters/{name}/nodes/replace/checks {"node": "none", "host": "host.invalid"}""",
+    "compare answers, and see their values": """
+        POST A/clusters/{cluster}/comparisons; GET /clusters/{name}/compare; POST /clusters/{name}/compare
+        POST /clusters/{name}/comparisons/{comparison}/abort
+        GET A/clusters/{cluster}/comparisons/{comparison}?values=true""",
     "add images": "POST A/images; POST /releases",
     "manage the master key": "GET A/masterkey; POST A/masterkey/rotate",
     "sign out": "POST /enter/{link}; POST /sign-out",  # the last, because a caller needs its sign-in until then

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Annotated, Literal
 
 from fastapi import APIRouter, Path, Query
 from pydantic import BaseModel, ConfigDict, Field
 
-from shardlift.access.rights import serves
-from shardlift.model.comparison import Change, Origin, Outcome
+from shardlift.access.rights import Right, require, serves
+from shardlift.model.comparison import Change, Example, Origin, Outcome
 from shardlift.model.job import Job
 from shardlift.model.values import listed
 from shardlift.server.auth.callers import Located
@@ -113,11 +114,10 @@ class ComparisonReport(Document):
     html: str = Field(description="One HTML file that needs no server")
 
 
-def _document(found: Located, job: Job, *, values: bool = False) -> ComparisonDocument:
+def _document(found: Located, job: Job, examples: Sequence[Example] | None = None) -> ComparisonDocument:
     order, name = job.comparison, found.cluster.name
     assert order is not None, "each job of this kind has one"
     outcome, operation = order.outcome or Outcome(queries_left_out=order.unread), operation_of(job, name)
-    examples = found.service.comparisons.examples(job) if values else None
     differences = [
         asdict(one) | {"breaks": one.change.breaks, "places": places(one), "example": examples and examples[at]}
         for at, one in enumerate(outcome.differences)
@@ -144,7 +144,7 @@ async def begin_comparison(found: OfCluster) -> ComparisonDocument:
 @serves(Comparisons.find)
 async def show_comparison(found: OfCluster, comparison: Ref, values: WithValues = False) -> ComparisonDocument:
     """It has no values of documents or queries, unless both this request and the one that began it ask for them."""
-    return _document(found, await found.service.comparisons.find(found.cluster, comparison), values=values)
+    return _document(found, *await _found(found, comparison, values=values))
 
 
 @router.get("/{comparison}/report", summary="The report on a comparison")
@@ -153,6 +153,11 @@ async def show_comparison_report(found: OfCluster, comparison: Ref, values: With
     """The page of the verdict, as a file."""
     from shardlift.server.web.reports import comparison_report  # noqa: PLC0415 - slow to import, and rarely needed
 
-    job = await found.service.comparisons.find(found.cluster, comparison)
-    examples = found.service.comparisons.examples(job) if values else None
-    return ComparisonReport(html=comparison_report(found.cluster, job, examples))
+    return ComparisonReport(html=comparison_report(found.cluster, *await _found(found, comparison, values=values)))
+
+
+async def _found(found: Located, ref: str, *, values: bool) -> tuple[Job, Sequence[Example] | None]:
+    if values:
+        require(Right.COMPARE)  # before any 404
+    job = await found.service.comparisons.find(found.cluster, ref)
+    return job, found.service.comparisons.examples(job) if values else None
