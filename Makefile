@@ -15,7 +15,7 @@ UV := $(BIN)/python tools/uv.py pip install --quiet --python $(LOWEST)/bin/pytho
 CORES := $(shell nproc 2>/dev/null || echo 2)
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-unit test-flows test-docs test-page docs pictures test-ssh test-long test-trials test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients test-lowest try-new-systems check serve sim bench-moves bench-api bench-check bench-check-url bench-hosts bench-downtime bench-many-hosts bench-large bench-pages bench-emulator bench-workers wheel bundle release-notes lock clean
+.PHONY: help setup demo test test-unit test-flows test-docs test-page docs pictures test-ssh test-long test-trials test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients test-lowest try-new-systems check serve sim bench-moves bench-api bench-check bench-check-url bench-hosts bench-downtime bench-compare bench-many-hosts bench-large bench-pages bench-emulator bench-workers wheel bundle release-notes lock clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1|\2/p' Makefile | while IFS='|' read -r name text; do printf '%-22s %s\n' "$$name" "$$text"; done
@@ -157,6 +157,10 @@ bench-hosts: $(STAMP) ## an Ansible playbook and Shardlift upgrade the same clus
 bench-downtime: $(STAMP) ## the downtime of one real node, with a plain script and with Shardlift; needs root (ARGS="--rounds 1")
 	@echo "== bench-downtime: six upgrades of one host, under a client; each takes a minute"
 	@PYTHONPATH=. $(BIN)/python tools/bench_downtime.py $(ARGS)
+
+bench-compare: $(STAMP) ## time and memory of a comparison on a real host, also with ten times the data; needs root
+	@echo "== bench-compare: two comparisons of ten indices; each takes minutes"
+	@PYTHONPATH=. $(BIN)/python tools/bench_compare.py $(ARGS)
 
 bench-many-hosts: $(STAMP) ## time and memory while 100 simulated hosts stage and rehearse an upgrade (ARGS="--hosts 500")
 	@echo "== bench-many-hosts: SSH servers on loopback addresses answer like the host agent"

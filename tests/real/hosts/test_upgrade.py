@@ -2,16 +2,39 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 
 import pytest
 
+from shardlift.engine.roles import role_of
+from shardlift.model import EngineKind
+from tests.hosts import shop
 from tests.hosts.books import HOSTS, Books
 from tests.hosts.packages import OPENSEARCH_PLUGIN
-from tests.hosts.upgrades import add_plugin, plugins_of, upgraded
+from tests.hosts.upgrades import add_plugin, adopt, log_in, plugins_of, upgraded
 
 
-async def test_a_cluster_is_upgraded_by_apt(books: Books, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def compare_first(books: Books, home: Path, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A comparison on a sample finds the searches that will find less. It shares the cluster, whose boot takes long."""
+    role = role_of(EngineKind.OPENSEARCH, upgrades=True, samples=True)
+    books.call("PUT", "/_plugins/_security/api/roles/shardlift", role).raise_for_status()
+    shop.create(books, "shop", {name: shop.SHOP[name] for name in ("title", "tag")}, number_of_shards=1)
+    shop.write(books, "shop", [{name: one[name] for name in ("title", "tag")} for one in shop.goods(500)])
+    log_in(books, monkeypatch)
+    adopt(books, home)
+    found = shop.compare(home, folder, "3.4.0", "--on", "h1")
+    assert sorted(one["title"] for one in found["differences"] if one["breaks"]) == [
+        "Regular expressions with ~ find other documents",
+        "Searches with min_score find other documents",
+    ]
+    assert shop.SECRET not in str(found)
+    books.call("DELETE", "/shop").raise_for_status()
+
+
+async def test_a_cluster_is_compared_and_upgraded_by_apt(
+    books: Books, fast_home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """One host holds its package, one has no source, and all have a plugin of their own.
 
     The tests in tests/long/hosts also rehearse the upgrade, which starts each node once more.
@@ -19,6 +42,7 @@ async def test_a_cluster_is_upgraded_by_apt(books: Books, fast_home: Path, monke
     rack = books.rack
     rack.run("h2", "sudo apt-mark hold opensearch")
     rack.run("h3", "sudo rm /etc/apt/sources.list.d/local.list && sudo apt-get update")
+    await asyncio.to_thread(compare_first, books, fast_home, tmp_path, monkeypatch)
     add_plugin(books, OPENSEARCH_PLUGIN)
     files = "repo/opensearch_3.4.0_amd64.deb", f"plugins/{OPENSEARCH_PLUGIN}-3.4.0.0.zip"
     found = await upgraded(books, "opensearch:3.4.0", fast_home, monkeypatch, "--no-rehearse", files=files)

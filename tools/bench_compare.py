@@ -1,0 +1,76 @@
+"""Compare OpenSearch 2.19.4 with 3.4.0 on a real host, beside the two starts of an engine that this needs.
+
+The cluster has ten indices of different shapes. Then they get ten times the documents, and the command runs again.
+It has no server, so its process does all of Shardlift's work. The hosts are those of `make test-hosts`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from tests.engine.secured import LOGIN
+from tests.hosts import shop
+from tests.hosts.books import Books
+from tests.hosts.rack import temporary_rack
+from tests.hosts.small import TARGETS, open_small_books
+
+from shardlift.engine.roles import role_of
+from shardlift.model import EngineKind
+
+_INDICES = 10
+_FIELDS = ("title", "tag")
+
+
+def measure(home: Path) -> tuple[float, float, float, int]:
+    """Return the seconds of the command and of its two starts, its most MiB, and the number of queries."""
+    log, output = home / "host-commands" / "ssh.log", home / "output"
+    log.unlink(missing_ok=True)
+    words = [sys.executable, "-m", "shardlift", "compare", "books", "--to", TARGETS["opensearch"], "--json"]
+    begun_s = time.monotonic()
+    with output.open("wb") as out:
+        _, _, usage = os.wait4(subprocess.Popen(words, stdout=out).pid, 0)
+    took_s, found = time.monotonic() - begun_s, json.loads(output.read_text())
+    if found.get("status") != "SUCCESS" or len(found["copied"]) != _INDICES:
+        raise SystemExit(f"the comparison has failed: {found}")
+    commands = map(json.loads, log.read_text().splitlines())
+    starts_s = sum(one["took_s"] for one in commands if "sandbox-start" in one["command"])
+    return took_s, starts_s, usage.ru_maxrss / 1024, sum(found["compared"].values())
+
+
+def add(books: Books, documents: int) -> None:
+    goods = [{name: one[name] for name in _FIELDS} for one in shop.goods(documents)]
+    for number in range(_INDICES):
+        shop.write(books, f"shop{number}", goods)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--documents", type=int, default=2000, help="of each index, at first")
+    given = parser.parse_args()
+    with temporary_rack(1) as rack, tempfile.TemporaryDirectory() as home:
+        books = open_small_books(rack, "opensearch", 1, role_of(EngineKind.OPENSEARCH, samples=True))
+        for number in range(_INDICES):
+            fields = {"title": shop.SHOP["title"], "tag": {"type": "keyword", "ignore_above": 100 + number}}
+            shop.create(books, f"shop{number}", fields)
+        os.environ.update(SHARDLIFT_HOME=home, SHARDLIFT_SSH_CONFIG=f"{rack.home}/ssh_config")
+        os.environ.update(SHARDLIFT_CLUSTER_PASSWORD=LOGIN[1])
+        access = ("--user", LOGIN[0], "--ca", str(books.ca), "--ssh", "ops@")
+        subprocess.run([sys.executable, "-m", "shardlift", "cluster", "adopt", "books", books.url, *access], check=True)
+        for times, more in ((1, 1), (10, 9)):
+            add(books, given.documents * more)
+            took_s, starts_s, mib, queries = measure(Path(home))
+            print(
+                f"{_INDICES * given.documents * times:,} documents, {queries} queries: {took_s:.1f} s beside "
+                f"{starts_s:.1f} s for two starts ({took_s / starts_s:.2f}); {mib:.0f} MiB"
+            )
+
+
+if __name__ == "__main__":
+    main()
