@@ -50,7 +50,7 @@ AT_REST: Mapping[str, object] = {
 }
 NOT_RESTORED = (
     "index.routing.allocation.*", "index.lifecycle.*", "index.blocks.*", "index.*index_state_management*",
-    "index.*_pipeline", "index.*slowlog*", "index.write.wait_for_active_shards", "index.number_of_search_replicas",
+    "index.*_pipeline", "index.*slowlog*", "index.write.wait_for_active_shards", "index.*_search_replicas",
 )  # fmt: skip
 
 

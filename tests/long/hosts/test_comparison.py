@@ -173,7 +173,7 @@ async def test_a_comparison_ends_at_any_time_and_leaves_nothing(shop_of: Shop, f
     rack.run("h1", "sudo rm /etc/opensearch/dull.txt")  # the second start lacks the word list
     assert running.wait(UPGRADE_S) == 3
     (finding,) = json.loads((tmp_path / "output").read_text())["differences"]
-    assert (sorted(finding["indices"]), "dull.txt" in finding["new"]) == (["letters", "shop"], True), finding
+    assert (sorted(finding["indices"]), "stopwords_path" in finding["new"]) == (["letters", "shop"], True), finding
     await nothing_left(rack, books.hosts)
 
     running = shop.begin(fast_home, tmp_path, to, "--listen", "10m")

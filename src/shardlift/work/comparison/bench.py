@@ -16,6 +16,8 @@ from shardlift.model.comparison import Origin, Query, Reply, Request
 from shardlift.system.clock import Clock
 
 QUERY_S, WORK_S = 60, 900
+_LOOK_S, _IDLE_LOOKS = 5, 3
+_BUSY = ("initializing_shards", "number_of_in_flight_fetch", "number_of_pending_tasks")
 _ALIVE = Request("GET", "/_cluster/health?filter_path=cluster_name")
 
 
@@ -63,3 +65,13 @@ class Bench:
         reply = await self.do("GET", "/_cluster/health?master_timeout=120s&wait_for_events=languid&timeout=120s")
         if not isinstance(reply.body, dict) or reply.body.get("cluster_name") != "sandbox":
             raise DriverError(f"the engine in the sandbox is not ready: {refusal(reply)}", remedy="try again")
+
+    async def opened(self) -> None:
+        """Wait until all indices are open, or the engine has given up on the others. Raises DriverError if it is slow."""
+        idle = 0
+        for _ in range(WORK_S // _LOOK_S):
+            health = (await self.do("GET", f"/_cluster/health?wait_for_status=yellow&timeout={_LOOK_S}s")).body or {}
+            idle = 0 if any(health.get(name, 1) for name in _BUSY) else idle + 1
+            if health.get("status") in {"yellow", "green"} or idle == _IDLE_LOOKS:
+                return
+        raise DriverError(f"the sandbox has not opened its indices within {WORK_S} s", remedy="choose fewer indices")

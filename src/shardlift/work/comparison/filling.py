@@ -53,7 +53,10 @@ class Filling:
                 await self.bench.do("DELETE", path(name))
                 continue
             await self.bench.do("POST", path(name, "/_refresh"))
-            copied.append(Copied(name, (await self.bench.do("GET", path(name, "/_count"))).body["count"], snapshot))
+            if fine(counted := await self.bench.do("GET", path(name, "/_count"))):
+                copied.append(Copied(name, counted.body["count"], snapshot))
+            else:
+                self.left_out[name] = f"the present version cannot search its copy: {refusal(counted, {name})}"
         await self.bench.do("POST", "/_flush?expand_wildcards=all")
         return copied
 

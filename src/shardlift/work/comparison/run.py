@@ -163,8 +163,7 @@ class Run:
             remedy = "Do not upgrade. A check with --rehearse says whether the data or the host is the cause."
             return [_without_values(Difference(Change.START, f"{new} does not start", "starts", cause, remedy))]
         self.bench.say(f"{new} opens the indices")
-        await self.bench.do("GET", "/_cluster/health?wait_for_status=yellow&timeout=120s")
-        await self.bench.do("GET", "/_cluster/health?wait_for_no_initializing_shards=true&timeout=600s")
+        await self.bench.opened()
         counts = await self.bench.send([Request("GET", path(one.index, "/_count")) for one in copied])
         lost = [
             x.index for x, reply in zip(copied, counts, strict=True) if not fine(reply) or _lacks_shards(reply.body)
