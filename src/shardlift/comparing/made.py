@@ -103,7 +103,8 @@ def _of_index(fields: Sequence[Field], sources: Sequence[Mapping[str, Any]]) -> 
     match = {"match": {path: text}}
     for tag, terms in list(tags.items())[:1]:
         term = {"term": {tag: terms[0]}}
-        yield "term beside match in should", _where({"bool": {"should": [match, term]}})
+        for wanted in (match, {"match": {path: words[-1]}}):  # a long page also has hits that fit only one of both
+            yield "term beside match in should", _where({"bool": {"should": [wanted, term]}}, size=100)
         yield "match with a filter", _where({"bool": {"must": match, "filter": term}})
         yield "must_not", _where({"bool": {"must": match, "must_not": term}})
 
