@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, replace
 from pathlib import Path
+from uuid import uuid4
 
 import httpx
 import pytest
@@ -18,16 +19,18 @@ from shardlift.access.sessions import Person, Role
 from shardlift.emulator.fault_requests import FaultRequest, Faults
 from shardlift.emulator.faults import create_app_with_faults
 from shardlift.model import Access, Cluster, FaultKind, SshLogin, Wait, WaitKind
+from shardlift.model.comparison import Comparison, Outcome
+from shardlift.model.job import Job, JobKind, JobStatus
 from shardlift.model.requests import Credentials, UpgradeRequest
 from shardlift.server.auth.signing import sign
 from shardlift.server.web.live import SIGNED_OUT
 from shardlift.store.copying import rows_now
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import seal_access
-from shardlift.store.jobs import JobJournal
+from shardlift.store.jobs import JobJournal, JobStore
 from shardlift.system.clock import SystemClock
 from tests.support.api.api_client import ApiClient, assert_error, open_api
-from tests.support.api.api_world import NEW, World, add_cluster, make_world
+from tests.support.api.api_world import NEW, OLD, World, add_cluster, make_world
 from tests.support.api.page_client import BASE, Browser, entered, page_link, with_token
 from tests.support.api.rights import CALLS, Call
 from tests.support.clusters.samples import make_cluster
@@ -95,9 +98,14 @@ async def names_in(world: World) -> dict[str, str]:
     job = await (await with_token(world.api, world.mine.token)).press(
         "/groups/checks", **{f"cluster:{world.cluster.id}": "yes", "image": NEW}
     )
-    task, cluster = (await world.upgrade()).id, world.cluster.id
+    cluster, order = world.cluster.id, Comparison(OLD, NEW, "node", outcome=Outcome())
+    made = (str(uuid4()), cluster, world.mine.project_id, JobKind.COMPARE, UpgradeRequest(cluster, NEW))
+    compared = Job(*made, world.service.clock.now(), JobStatus.SUCCESS, comparison=order)
+    await JobStore(world.service.store.database).add(compared)
+    task = (await world.upgrade()).id
     names = {"project_id": world.mine.project_id, "cluster_id": cluster, "cluster": cluster, "name": cluster}
     names |= {"task_id": task, "action_id": task, "operation_id": job.headers["location"].rpartition("/")[2]}
+    names |= {"comparison": compared.id}
     return names | {"inst_type": "all", "upgrade_type": "same", "kind": "restart", "action": "resume", "number": "1"}
 
 

@@ -107,8 +107,7 @@ _ROUTES = {
         POST /clusters/{name}/nodes/replace/checks {"node": "none", "host": "host.invalid"}""",
     "compare answers, and see their values": """
         POST A/clusters/{cluster}/comparisons; GET /clusters/{name}/compare; POST /clusters/{name}/compare
-        POST /clusters/{name}/comparisons/{comparison}/abort
-        GET A/clusters/{cluster}/comparisons/{comparison}?values=true""",
+        POST /clusters/{name}/comparisons/{comparison}/abort""",
     "add images": "POST A/images; POST /releases",
     "manage the master key": "GET A/masterkey; POST A/masterkey/rotate",
     "sign out": "POST /enter/{link}; POST /sign-out",  # the last, because a caller needs its sign-in until then
