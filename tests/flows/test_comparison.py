@@ -121,7 +121,7 @@ async def test_it_gives_way_to_a_task_that_prepares_its_hosts(slow: Slow) -> Non
         await slow.starts.wait()
         await slow.world.upgrade()
         assert ((await slow.end_of(job)).error.message, slow.removed) == (
-            "the comparison has given way to a task",
+            "the comparison has given way to other work on the cluster",
             [True],
         )
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from shardlift.model import ClusterSettings, IndexSeen, Observation
-from shardlift.model.comparison import Described, Omitted, Room
+from shardlift.model.comparison import Described, Omitted, Query, Room
 from shardlift.model.disk import free_at_low
 from shardlift.model.values.names import fits
 from shardlift.planning.advice.system_indices import is_system
@@ -113,6 +113,9 @@ class Catalogue:
             indices = {index for name in fitting for index in self.names.get(name, ())}
             found = found - indices if pattern.startswith("-") else found | indices
         return found
+
+    def named_by(self, queries: Iterable[Query]) -> set[str]:
+        return {index for names in {one.indices for one in queries if one.indices} for index in self.meant(names)}
 
     def stand_ins(self, patterns: Sequence[str], copied: Collection[str]) -> tuple[str, ...]:
         """Return the copied indices that a query of these names gets: its own, or else others of the same shape."""

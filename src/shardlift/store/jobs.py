@@ -106,15 +106,6 @@ class JobStore:
         async with self._database.write() as connection:
             await abort_job(connection, job_id, at)
 
-    async def give_way(self, cluster_id: str, at: datetime) -> bool:
-        """End the cluster's comparison for a task. Return whether one still has to remove its sandbox."""
-        found = [one for one in await self.running(cluster_id) if one.kind is JobKind.COMPARE]
-        for one in found:
-            values = {"aborting": True, "error": gave_way().as_dict(), "ended_at": at, **_NO_WAIT}
-            async with self._database.write() as connection:
-                await connection.execute(update(job).where(job.c.id == one.id, ACTIVE_JOB).values(values))
-        return bool(found)
-
     async def take_over_routes(self) -> None:
         """Turn the upgrade paths that an older server has stored meanwhile into jobs."""
         async with self._database.read() as connection:
@@ -179,10 +170,6 @@ async def abort_job(connection: AsyncConnection, job_id: str, at: datetime) -> N
     row = (await connection.execute(select(job.c.rebuilds, job.c.comparison).where(*mine).with_for_update())).first()
     status = JobStatus.RUNNING if row and (row.rebuilds or row.comparison) else JobStatus.ABORTED
     await connection.execute(update(job).where(*mine).values(status=status, aborting=True, ended_at=at, **_NO_WAIT))
-
-
-def gave_way() -> BusyError:
-    return BusyError("the comparison has given way to a task", remedy="begin it again after that task")
 
 
 def occupied(kind: JobKind, cluster_id: str, name: str) -> BusyError:

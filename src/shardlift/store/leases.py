@@ -24,6 +24,7 @@ from sqlalchemy import select, update
 
 from shardlift.errors import BusyError, FencedError, ShardliftError
 from shardlift.store.database import STALL_S, Database, StalledError
+from shardlift.store.giving_way import give_way
 from shardlift.store.tables import cluster
 from shardlift.store.turns import LEASE_COLUMNS, WITH_WORK, due_values, turn_time
 from shardlift.system.clock import Clock
@@ -34,6 +35,7 @@ _TRUSTED = 0.75
 # While its renewal is late, the owner reads the row this often. Whoever takes such a lease waits until it has done so.
 _LATE_LOOK_S, _TAKEOVER_WAIT_S = 0.1, 0.5
 _RELEASED_S, _CLAIM_POLL_S = 3.0, 0.5
+_GIVEN_WAY_S = 40.0  # until a comparison has removed its sandbox
 _SHORTEST_S = 1e-6  # of a wait; a shorter one is a rounding error, and lets no virtual time pass
 _LATE_MAX = 4  # times that one request begins again
 _STILL_OURS = "SELECT 1 FROM cluster WHERE id = :id AND epoch = :epoch AND lease_owner = :owner AND lease_until > 0"
@@ -256,11 +258,16 @@ class Leases:
                 lease.lost = lease.taken = True
 
     async def wait_for(self, cluster_id: str) -> Lease | None:
-        """Claim the lease, and wait long enough for that of a killed process to end. None if its holder is alive."""
+        """Claim the lease, and wait long enough for that of a killed process to end. None if its holder is alive.
+
+        A comparison that holds it gives way.
+        """
         end_s = self._clock.elapsed_s() + self._lease_s + _RELEASED_S
         mark: int | None = None
         while True:  # ends by the clock
             lease = await self.claim(cluster_id)
+            if lease is None and mark is None and await give_way(self._database, cluster_id, self._clock.now()):
+                end_s += _GIVEN_WAY_S
             left_s = end_s - self._clock.elapsed_s()
             if lease is not None or left_s < _SHORTEST_S:
                 return lease

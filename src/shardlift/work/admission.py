@@ -27,7 +27,6 @@ from shardlift.model.requests import Intent
 from shardlift.model.task import Preparation
 from shardlift.planning.plan.batches import why_alone
 from shardlift.planning.rules.rule_input import RuleInput
-from shardlift.store.jobs import JobStore
 from shardlift.store.leases import Lease, Leases, despite_late_renewals
 from shardlift.store.store import Store, require_free, require_idle
 from shardlift.system.clock import Clock
@@ -36,8 +35,6 @@ from shardlift.work.checking.earlier_tasks import with_usual_time
 from shardlift.work.checking.reports import CheckReport
 
 Keep = Callable[[Task], Awaitable[None]]
-
-_GIVEN_WAY_S, _LOOK_S = 40.0, 0.5
 
 _WISHES = {
     TaskKind.UPGRADING: "go to {image}",
@@ -161,18 +158,8 @@ class Admission:
     async def _alone_on_hosts(self, cluster: Cluster, lease: Lease | None) -> AsyncIterator[Lease | None]:
         """Let no other request prepare hosts over SSH at the same time: it would remove what this one has brought."""
         takes = lease is None and self.backend.hosts(cluster).inspects
-        if takes:
-            await self._end_comparison(cluster)
         async with self.leases.held(cluster.id) if takes else nullcontext(lease) as held:
             yield held
-
-    async def _end_comparison(self, cluster: Cluster) -> None:
-        """Let a comparison give way, and wait while its runner removes the sandbox."""
-        jobs, end_s = JobStore(self.store.database), self.clock.elapsed_s() + _GIVEN_WAY_S
-        while await jobs.give_way(cluster.id, self.clock.now()) and self.clock.elapsed_s() < end_s:
-            if not await self.store.is_leased(cluster.id, self.clock.now()):
-                return
-            await self.clock.sleep(_LOOK_S)
 
     async def _tidy_hosts(self, cluster: Cluster, lease: Lease | None) -> None:
         """Remove the image from hosts over SSH, unless a task has begun that needs it, or the lease is in doubt."""

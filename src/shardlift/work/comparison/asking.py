@@ -91,8 +91,7 @@ class Asking:
             slow = [one for one in reads if one.new.least_ms is not None and slower(one.old, one.new, usual)]
             await self._round(slow, f"timing slow queries of {release}", old=False)
         await self._round([one for one in cases if one.query.writes], "writing stored documents again", old=False)
-        found = ((one, [*judged(one.query, one.old, one.new), slower(one.old, one.new, usual)]) for one in cases)
-        return [(one.query, seen) for one, all_seen in found for seen in all_seen if seen]
+        return await asyncio.to_thread(_differences, cases, usual)
 
     async def _again(self, cases: Sequence[Case], release: str, *, old: bool) -> None:
         reads = [one for one in cases if not one.query.writes]
@@ -116,6 +115,15 @@ class Asking:
             replies = await self.bench.send([request_of(one, may_write=not old) for one in batch])
             answers += await asyncio.to_thread(list, map(answer_of, batch, replies))
         return answers
+
+
+def _differences(cases: Sequence[Case], usual_factor: float) -> list[tuple[Query, Seen]]:
+    return [
+        (one.query, seen)
+        for one in cases
+        for seen in (*judged(one.query, one.old, one.new), slower(one.old, one.new, usual_factor))
+        if seen
+    ]
 
 
 def _batches(queries: Sequence[Query]) -> Iterator[list[Query]]:

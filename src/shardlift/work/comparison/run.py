@@ -73,7 +73,7 @@ class Run:
         if not (copied := await filling.fill(chosen)):
             reasons = "; ".join(f"{some(one.names)}: {one.reason}" for one in choice.omitted(filling.left_out))
             raise RefusedError(f"the sandbox has got no index: {reasons}", remedy="remove the cause, and compare again")
-        asking = Asking(bench, self._own_cases([*self.given, *caught], catalogue, copied))
+        asking = Asking(bench, await asyncio.to_thread(self._own_cases, [*self.given, *caught], catalogue, copied))
         for one in copied:
             await asking.make_queries(one.index)
         await asking.ask_old(release_name(order.source))
@@ -97,7 +97,7 @@ class Run:
         self._heap_mib, catalogue = choice.heap_mib(room), choice.Catalogue()
         async for index in self.samples.described([one.name for one in seen.indices if not choice.unusable(one)]):
             catalogue.add(index)
-        named = {index for one in {x.indices for x in self.given if x.indices} for index in catalogue.meant(one)}
+        named = await asyncio.to_thread(catalogue.named_by, self.given)
         disk_bytes = choice.disk_for_data(room, seen.settings)
         return catalogue, await asyncio.to_thread(
             choice.choose, seen, catalogue, self.order.patterns, named, disk_bytes
@@ -168,7 +168,7 @@ class Run:
         lost = [
             x.index for x, reply in zip(copied, counts, strict=True) if not fine(reply) or _lacks_shards(reply.body)
         ]
-        found = findings(await asking.ask_new(new, lost), asking.names)
+        found = await asyncio.to_thread(findings, await asking.ask_new(new, lost), asking.names)
         if not lost:
             return found
         remedy = "Do not upgrade. Look for analyzers, codecs and plugins of these indices that the new version lacks."

@@ -16,7 +16,7 @@ from shardlift.execution.supervision import supervised
 from shardlift.hosts.protocol import Sandbox
 from shardlift.model.comparison import Example, Outcome
 from shardlift.model.job import Job
-from shardlift.store.jobs import gave_way
+from shardlift.store.giving_way import gave_way
 from shardlift.work.comparison.bench import Bench
 from shardlift.work.comparison.private import Values
 from shardlift.work.comparison.run import DEADLINE_S, Run

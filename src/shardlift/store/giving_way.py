@@ -1,0 +1,28 @@
+"""A comparison holds the cluster lease for a long time, and matters least. So it ends for all other work."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from sqlalchemy import select, update
+
+from shardlift.errors import BusyError
+from shardlift.model.job import JobKind, JobStatus
+from shardlift.store.database import Database
+from shardlift.store.tables import job
+
+
+def gave_way() -> BusyError:
+    return BusyError("the comparison has given way to other work on the cluster", remedy="begin it again afterwards")
+
+
+async def give_way(database: Database, cluster_id: str, at: datetime) -> bool:
+    """End the cluster's comparison. Return whether there is one, whose runner must first remove its sandbox."""
+    mine = (job.c.cluster_id == cluster_id, job.c.kind == JobKind.COMPARE, job.c.status == JobStatus.RUNNING)
+    async with database.read() as connection:
+        if await connection.scalar(select(job.c.id).where(*mine).limit(1)) is None:
+            return False
+    async with database.write() as connection:
+        values = {"aborting": True, "error": gave_way().as_dict(), "ended_at": at}
+        await connection.execute(update(job).where(*mine, ~job.c.aborting).values(values))
+    return True
