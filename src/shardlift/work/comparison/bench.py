@@ -67,7 +67,7 @@ class Bench:
             raise DriverError(f"the engine in the sandbox is not ready: {refusal(reply)}", remedy="try again")
 
     async def opened(self) -> None:
-        """Wait until all indices are open, or the engine has given up on the others. Raises DriverError if it is slow."""
+        """Wait until each index is open, or the engine has given up on it. Raises DriverError if it is slow."""
         idle = 0
         for _ in range(WORK_S // _LOOK_S):
             health = (await self.do("GET", f"/_cluster/health?wait_for_status=yellow&timeout={_LOOK_S}s")).body or {}
