@@ -100,7 +100,7 @@ async def names_in(world: World) -> dict[str, str]:
     )
     cluster, order = world.cluster.id, Comparison(OLD, NEW, "node", outcome=Outcome())
     made = (str(uuid4()), cluster, world.mine.project_id, JobKind.COMPARE, UpgradeRequest(cluster, NEW))
-    compared = Job(*made, world.service.clock.now(), JobStatus.SUCCESS, comparison=order)
+    compared = Job(*made, now := world.service.clock.now(), JobStatus.SUCCESS, comparison=order, ended_at=now)
     await JobStore(world.service.store.database).add(compared)
     task = (await world.upgrade()).id
     names = {"project_id": world.mine.project_id, "cluster_id": cluster, "cluster": cluster, "name": cluster}

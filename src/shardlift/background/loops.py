@@ -90,7 +90,13 @@ async def working(service: Service, observer: Callable[[Event], None] = lambda _
 
 def import_slow_libraries() -> None:
     """Import what the work on a real cluster needs. Nobody renews leases during an import, so it must come first."""
-    for module in ("hosts.ssh.ssh_connection", "hosts.ssh.command_log", "hosts.local.driver", "engine.rest"):
+    for module in (
+        "hosts.ssh.ssh_connection",
+        "hosts.ssh.command_log",
+        "hosts.ssh.sandbox",
+        "hosts.local.driver",
+        "engine.rest",
+    ):
         import_module(f"shardlift.{module}")
     resources.files("shardlift")  # Python also imports at its first resource
 
