@@ -205,7 +205,7 @@ async def test_only_the_owner_gets_values_and_only_on_request(slow: Slow) -> Non
     found = (await slow.world.call("GET", f"/api/v1{address}")).json()
     lines = [line.plain for line in comparison_sheet(found).lines]
     assert lines[0].endswith("fail or find other documents: 1 cause.")
-    assert {"    2.19.4   1,325 hits", "Queries left out  line 3 (it is no search)"} <= set(lines)
+    assert {"    2.19.4   1,325 hits", "Queries left out  1 in all. That is line 3 (it is no search)"} <= set(lines)
     checked = await slow.world.call("POST", f"/api/v1/clusters/{cluster}/checks", body={"image": NEW})
     (fact,) = (one for one in checked.json()["summary"]["facts"] if one["label"] == "Answers")
     assert fact["answer"] == "Some requests fail or find other documents: 1 cause"

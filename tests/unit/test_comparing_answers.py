@@ -68,6 +68,7 @@ SORTED = replace(MATCH, body={"sort": ["tag"]})
         (ABC, hits(("b", 3.0), ("a", 2.0), ("c", 2.0), total=50), Change.ORDER),
         (ABC, hits(("d", 3.0), ("b", 2.0), ("c", 2.0), total=50), Change.ORDER),
         (ABC, hits(("a", 3 / 2.2), ("b", 2 / 2.2), ("c", 2 / 2.2), total=50), Change.SCORES),
+        (hits(("a", 2.45), total=50), hits(("b", 1.0), total=50), Change.SCORES),
         (months("January 2020"), months("Jan 2020"), Change.FORMAT),
         (months("January 2020"), months("January 2020", 8), Change.BUCKETS),
         (months("January 2020"), aggregated({"buckets": []}), Change.BUCKETS),

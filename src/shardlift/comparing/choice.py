@@ -25,7 +25,7 @@ INDICES_MAX, _SHARDS_MAX, _DATA_MAX = 40, 200, 5 << 30
 _PACKAGE_BYTES = 3 << 30  # a vendor's package, and its files
 _HEAP_MIN_MIB, _HEAP_MAX_MIB, _MEMORY_PER_HEAP = 512, 1024, 3
 _KEPT_FREE = 0.02  # of the disk; beside the node's data, it is on top of what the low watermark keeps free
-_NAMES_MAX = 20
+_NAMES_MAX = 100
 _STREAM = re.compile(r"\.ds-(.{1,255}?)(?:-\d{4}\.\d\d\.\d\d)?-\d{6}")
 _OF_SHAPE = (
     "index.analysis.",

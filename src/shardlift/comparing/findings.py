@@ -91,7 +91,7 @@ def _of_matches(text: str) -> _Cause | None:
         remedy = "Scores have another size now. Choose each min_score anew, or do without it."
         return _Cause(("min_score",), "Searches with min_score find other documents", remedy)
     if _COMPLEMENT.search(text):
-        remedy = "Where ~ meant `not`, use must_not, or exclude in an aggregation."
+        remedy = "Where ~ meant the complement, use must_not, or exclude in an aggregation."
         return _Cause(("~",), "Regular expressions with ~ find other documents", remedy)
     if '"terminate_after"' in text:
         remedy = "Do not rely on the total of a search with terminate_after."

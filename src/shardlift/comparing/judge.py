@@ -132,6 +132,8 @@ def _ranking(query: Query, old: Sequence[Hit], new: Sequence[Hit]) -> Iterator[S
         values = _json([one.sort for one in old[:_SHOWN]]), _json([one.sort for one in new[:_SHOWN]])
         yield Seen(Change.FORMAT, "sort values", "others", values, kind="sort")
     scores = {one.id: one.score for one in new}
+    if scores.keys().isdisjoint(one.id for one in old):  # such as equal hits of another shard
+        scores = {old[0].id: new[0].score}
     pairs = [(one.score, after) for one in old if one.score and (after := scores.get(one.id))]
     factors = [after / before for before, after in pairs]
     if any(abs(one - 1) > _SCORE_SHARE for one in factors):

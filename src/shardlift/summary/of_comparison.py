@@ -36,7 +36,7 @@ def standing_of(job: Job, operation: Operation) -> Summary:
     counts = (operation.done_queries, "queries"), (operation.done_documents, "documents")
     done = next((f": {number:,} {unit}" for number, unit in counts if number), "")
     stage = "deleting the sandbox" if job.aborting else f"{operation.stage}{done}"
-    unread = (Fact("Queries left out", _listed(order.unread, "line "), warns=True),) if order.unread else ()
+    unread = (_left_out("Queries left out", order.unread, "line "),) if order.unread else ()
     said = text("Shardlift compares the answers of {} with {}", name, release_name(order.target))
     return Summary(State.RUNNING, said, f"{sentence(stage)} It goes on if you leave this page.", facts=unread)
 
@@ -78,20 +78,21 @@ def _facts(comparison: Comparison, outcome: Outcome) -> Iterator[Fact]:
     if outcome.notes:
         yield Fact("Note", ". ".join(outcome.notes[:_SHOWN]), warns=True)
     if outcome.indices_left_out:
-        yield Fact("Indices left out", message(_listed(outcome.indices_left_out, "")))
+        yield _left_out("Indices left out", outcome.indices_left_out)
     if outcome.queries_left_out:
-        yield Fact("Queries left out", _listed(outcome.queries_left_out, "line "), warns=True)
+        yield _left_out("Queries left out", outcome.queries_left_out, "line ")
     caught = "Caught queries are in the engine's words, which hide old spellings" * (Origin.CAUGHT in outcome.compared)
     yield Fact("Not proven", "Capacity, client libraries, and queries that Shardlift has not seen", caught)
 
 
-def _listed(omitted: Sequence[Omitted], prefix: str) -> str:
+def _left_out(label: str, omitted: Sequence[Omitted], prefix: str = "") -> Fact:
     def names(one: Omitted) -> str:
         shown = [f"{prefix}{name}" for name in one.names[:_SHOWN]]
         more = one.count - len(shown)
         return f"{', '.join(shown)}{f' and {more:,} more' * bool(more)}" if shown else f"{more:,}"
 
-    return "; ".join(f"{names(one)} ({one.reason})" for one in omitted)
+    reasons = "; ".join(f"{names(one)} ({one.reason})" for one in omitted)
+    return Fact(label, f"{sum(one.count for one in omitted):,} in all", message(f"That is {reasons}"))
 
 
 def origins(queries: Mapping[Origin, int]) -> str:
@@ -102,8 +103,8 @@ def origins(queries: Mapping[Origin, int]) -> str:
 def places(difference: Difference) -> dict[str, str]:
     """Return where a difference was seen, by label."""
     lines = f" (line {some([str(one) for one in difference.lines])})" if difference.lines else ""
-    fields = f", field {some(difference.fields)}" if difference.fields else ""
-    found = {"Where": f"{some(difference.indices)}{fields}", "Queries": f"{origins(difference.queries)}{lines}"}
+    fields = f"{some(difference.fields)} in " if difference.fields else ""
+    found = {"Where": f"{fields}{some(difference.indices)}", "Queries": f"{origins(difference.queries)}{lines}"}
     return {label: words for label, words in found.items() if words}
 
 

@@ -49,9 +49,10 @@ def release_name(reference: str) -> str:
     return f"{_ENGINES[engine]} {version}" if engine in _ENGINES else reference
 
 
-def some(names: Sequence[str]) -> str:
-    """Join the first names, and add how many more there are."""
-    more = f" and {len(names) - _NAMES_SHOWN} more" if len(names) > _NAMES_SHOWN else ""
+def some(names: Sequence[str], total: int = 0) -> str:
+    """Join the first names, and add how many more there are. `total`: if `names` are only the first of them."""
+    total = max(total, len(names))
+    more = f" and {total - _NAMES_SHOWN} more" if total > _NAMES_SHOWN else ""
     return ", ".join(names[:_NAMES_SHOWN]) + more
 
 

@@ -21,7 +21,7 @@ from shardlift.errors import RefusedError, UsageError, wrong_value
 from shardlift.model.job import JobKind
 from shardlift.model.values import WrongValueError
 from shardlift.model.values.numbers import duration
-from shardlift.text.readable import size, some
+from shardlift.text.readable import size
 
 _FILE_MAX = 700 << 10  # as JSON, it must fit into a request
 _INDENT = 4
@@ -62,7 +62,8 @@ def compare(
     with session_of(context).working(cluster_id, [JobKind.COMPARE]):
         begun = client.post("clusters", cluster, "comparisons", body=body)
         for one in begun["queries_left_out"]:
-            say(f"{queries}, line {some(one['names'])}: {one['reason']}", lead="left out: ")
+            more = f" and {one['count'] - len(one['names'])} more" * (one["count"] > len(one["names"]))
+            say(f"{queries}, line {', '.join(one['names'])}{more}: {one['reason']}", lead="left out: ")
         _follow(client, begun["operation"])
     address = ("clusters", cluster, "comparisons", begun["comparison_id"])
     found = client.get(*address, values=show_values)

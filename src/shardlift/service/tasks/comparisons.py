@@ -190,7 +190,7 @@ class Comparisons:
 def _read(text: str | None) -> QueryFile:
     file = QueryFile.of(text or "")
     if text is not None and not file.queries:
-        lines = "".join(f"; line {some(one.names)}: {one.reason}" for one in choice.omitted(file.unread))
+        lines = "".join(f"; line {some(x.names, x.count)}: {x.reason}" for x in choice.omitted(file.unread))
         raise UsageError(
             f"the queries have no search that Shardlift can read{lines}",
             field="queries",

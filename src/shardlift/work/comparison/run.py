@@ -71,7 +71,7 @@ class Run:
         repositories = await self.engine.repository_definitions() if chosen.whole else {}
         filling = Filling(bench, self.samples, self.target.engine, seen.backups, repositories)
         if not (copied := await filling.fill(chosen)):
-            reasons = "; ".join(f"{some(one.names)}: {one.reason}" for one in choice.omitted(filling.left_out))
+            reasons = "; ".join(f"{some(x.names, x.count)}: {x.reason}" for x in choice.omitted(filling.left_out))
             raise RefusedError(f"the sandbox has got no index: {reasons}", remedy="remove the cause, and compare again")
         asking = Asking(bench, await asyncio.to_thread(self._own_cases, [*self.given, *caught], catalogue, copied))
         for one in copied:
