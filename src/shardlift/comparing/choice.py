@@ -47,6 +47,7 @@ AT_REST: Mapping[str, object] = {
     "index.merge.policy.segments_per_tier": 1000,
     "index.merge.policy.deletes_pct_allowed": 50,
     "index.translog.durability": "async",
+    "index.refresh_interval": -1,
 }
 NOT_RESTORED = (
     "index.routing.allocation.*", "index.lifecycle.*", "index.blocks.*", "index.*index_state_management*",

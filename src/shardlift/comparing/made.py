@@ -21,7 +21,7 @@ Hits = Sequence[Mapping[str, Any]]
 _Made = Iterator[tuple[str, Body]]
 
 MATCH = "match"
-_WRITTEN_MAX, _TEXTS_MAX = 25, 5
+_WRITTEN_MAX, _TEXTS_MAX = 10, 5
 _TERM_MAX, _TEXT_MAX = 100, 1000  # characters
 _DISTINCT_FOR_PERCENTILES = 30  # with fewer values, an estimate jumps between them
 _SHARE_OF_SCORE = 0.75
