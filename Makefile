@@ -65,7 +65,7 @@ pictures: $(STAMP) ## docs/images: the drawing of an upgrade, the terminal, and 
 	@PYTHONPATH=. $(BIN)/python tools/terminal_picture.py
 	@PYTHONPATH=. $(BIN)/python tools/page_pictures.py $(ARGS)
 
-test-ssh: $(STAMP) ## one real upgrade of three hosts over SSH by apt, with a crash after each sub-step; needs root
+test-ssh: $(STAMP) ## one real comparison and upgrade of three hosts over SSH by apt, with a crash after each sub-step; needs root
 	@echo "== test-ssh: the first run makes three hosts and their packages, which takes minutes"
 	@$(PYTEST) tests/real/hosts -n 0 --timeout 3600 $(ARGS)
 
