@@ -65,6 +65,7 @@ SORTED = replace(MATCH, body={"sort": ["tag"]})
         (hits(total=10_000, relation="gte"), hits(total=4417), Change.TOTAL),
         (hits(total=12_000), hits(total=10_000, relation="gte"), Change.FORMAT),
         (hits(("a", 1.0)), hits(("b", 1.0)), Change.MATCHES),
+        (ABC, hits(("a", 3.0), total=50), Change.MATCHES),
         (ABC, hits(("b", 3.0), ("a", 2.0), ("c", 2.0), total=50), Change.ORDER),
         (ABC, hits(("d", 3.0), ("b", 2.0), ("c", 2.0), total=50), Change.ORDER),
         (ABC, hits(("a", 3 / 2.2), ("b", 2 / 2.2), ("c", 2 / 2.2), total=50), Change.SCORES),
@@ -186,7 +187,7 @@ def test_no_finding_has_a_value(secret: str, data: st.DataObject) -> None:
     body = data.draw(st.sampled_from(secret_bodies(secret)))
     query = data.draw(st.sampled_from([replace(MATCH, body=body), replace(DOCUMENT, body={secret: secret})]))
     failed, warned = refusal("x", said.format(secret)), replace(ABC, warnings=(said.format(secret),))
-    for new in (failed, warned, hits((secret, 9.0), total=50)):
+    for new in (failed, warned, hits((secret, 9.0), ("b", 2.0), ("c", 2.0), total=50)):
         stored = json.dumps([asdict(one) for one, _ in found_in((query, ABC, new))]).lower()
         assert not any(word in stored for word in ("zebra", "finch", "4711")), stored
 

@@ -22,6 +22,7 @@ _SHOWN = 5
 _LETTER, _DIGIT = re.compile(r"[^\W\d_]"), re.compile(r"\d")
 _CONTENT = frozenset(Change) - {Change.FAILS, Change.WRITE, Change.WARNING}
 _RANKING = frozenset({Change.ORDER, Change.SCORES})
+_MISSING = object()
 
 
 @dataclass(slots=True)
@@ -94,12 +95,14 @@ def _differences(query: Query, old: Answer, new: Answer) -> Iterator[Seen]:
         yield Seen(Change.FORMAT if bound else Change.TOTAL, _hits(old), _hits(new), kind="total" * bound)
     elif old.has_all_hits and {one.id for one in old.hits} != {one.id for one in new.hits}:
         yield Seen(Change.MATCHES, _hits(old), "as many, but others", (_ids(old.hits), _ids(new.hits)))
+    elif len(old.hits) != len(new.hits):  # such as with `collapse` or `search_after`
+        yield Seen(Change.MATCHES, f"a page of {_count(len(old.hits))}", f"a page of {_count(len(new.hits))}")
     yield from _ranking(query, old.hits, new.hits)
     again = {one.id: one for one in new.hits}
     for hit in (one for one in old.hits if one.id in again):
         for name, part in hit.content.items():
             for _, before, after in _changed(part, again[hit.id].content.get(name), name, 0):
-                yield _other_format(name, before, after)
+                yield _other_format(name, before, after, is_text=name == "fields")
     for name, part in old.parts.items():
         yield from _other_part(query, name, part, new.parts.get(name))
 
@@ -163,12 +166,12 @@ def _other_part(query: Query, name: str, old: Any, new: Any) -> Iterator[Seen]:
     estimated = any(f'"{one}"' in json.dumps(query.body) for one in _ESTIMATES)
     for key, before, after in _changed(old, new, name, _ESTIMATE_SHARE * estimated):
         if key.endswith("_as_string") or after is _MISSING:
-            yield _other_format(key if key.endswith("_as_string") else name, before, after)
+            yield _other_format(name, before, after, is_text=key.endswith("_as_string"))
         elif isinstance(before, list | dict) and isinstance(after, list | dict):
             thing = "bucket" if key == "buckets" else "item"
             values = _json(before), _json(after)
             yield Seen(Change.BUCKETS, counted(len(before), thing), counted(len(after), thing), values)
-        elif key == "doc_count":
+        elif key == "doc_count" and isinstance(before, int) and isinstance(after, int):
             yield Seen(Change.BUCKETS, f"a bucket of {before:,} documents", f"{after:,} documents")
         else:
             yield Seen(Change.BUCKETS, f"a value in {name}", "another one", (_json(before), _json(after)))
@@ -178,15 +181,12 @@ def _tokens(part: Any) -> list[tuple[str, int]]:
     return [(one["token"], one["position"]) for one in part or () if isinstance(one, dict)]
 
 
-def _other_format(name: str, before: Any, after: Any) -> Seen:
+def _other_format(name: str, before: Any, after: Any, *, is_text: bool) -> Seen:
     values = _json(before), "nothing" if after is _MISSING else _json(after)
-    if name.endswith(("_as_string", "fields")) and isinstance(before, str) and isinstance(after, str):
+    if is_text and isinstance(before, str) and isinstance(after, str):
         old, new = (_DIGIT.sub("9", _LETTER.sub("a", one[:40])) for one in (before, after))
         return Seen(Change.FORMAT, f"a text like {old}", "another one" if old == new else new, values, kind="text")
     return Seen(Change.FORMAT, name, "a part is missing" if after is _MISSING else "another content", values, kind=name)
-
-
-_MISSING = object()
 
 
 def _changed(old: Any, new: Any, key: str, share: float) -> Iterator[tuple[str, Any, Any]]:
