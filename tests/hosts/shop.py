@@ -19,10 +19,10 @@ from tests.engine.secured import ADMIN
 from tests.hosts import packages
 from tests.hosts.base import complete
 from tests.hosts.books import Books
-from tests.hosts.upgrades import UPGRADE_S
 from tests.support.hosts.certificates import trusting
 from tests.support.quick_start import Shardlift
 
+_COMPARED_S = 900
 PATCH = "opensearch:2.19.5"
 SECRET = "zebrafinch"
 """Most documents have this word. It must appear nowhere without --show-values."""
@@ -128,8 +128,8 @@ def begin(home: Path, folder: Path, to: str, *options: str) -> Shardlift:
 
 def compare(home: Path, folder: Path, to: str, *options: str) -> dict[str, Any]:
     """Return the verdict. Its exit code must fit."""
-    code = begin(home, folder, to, "--json", *options).wait(UPGRADE_S)
+    code = begin(home, folder, to, "--json", *options).wait(_COMPARED_S)
     assert code in {0, 3}, (folder / "errors").read_text()
-    found = json.loads((folder / "output").read_text())
+    found: dict[str, Any] = json.loads((folder / "output").read_text())
     assert found.get("ok") is (code == 0), found
     return found
