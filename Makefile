@@ -15,7 +15,7 @@ UV := $(BIN)/python tools/uv.py pip install --quiet --python $(LOWEST)/bin/pytho
 CORES := $(shell nproc 2>/dev/null || echo 2)
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-unit test-flows test-docs test-page docs pictures test-ssh test-long test-trials test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients test-lowest try-new-systems check serve sim bench-moves bench-api bench-check bench-check-url bench-hosts bench-downtime bench-compare bench-many-hosts bench-large bench-pages bench-emulator bench-workers wheel bundle release-notes lock clean
+.PHONY: help setup demo test test-unit test-flows test-docs test-real test-page docs pictures test-ssh test-long test-trials test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients test-lowest try-new-systems check serve sim bench-moves bench-api bench-check bench-check-url bench-hosts bench-downtime bench-compare bench-many-hosts bench-large bench-pages bench-emulator bench-workers wheel bundle release-notes lock clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1|\2/p' Makefile | while IFS='|' read -r name text; do printf '%-22s %s\n' "$$name" "$$text"; done
@@ -38,10 +38,10 @@ demo: $(STAMP) ## upgrade a real three-node cluster under load, and prove that n
 	@echo "== demo: a real cluster on 127.x addresses, loaded, upgraded, checked, removed"
 	@$(BIN)/shardlift demo --docs 8000 $(ARGS)
 
-test: $(STAMP) ## what each change must pass: about ten minutes on two cores
+test: $(STAMP) ## what each change must pass: at most ten minutes on two cores
 	@$(PROGRAMS) git openssl postgresql ssh
-	@echo "== test: rules, whole simulated upgrades, and the rollback of a real node; the first run fetches the engines"
-	@$(PYTEST) tests/real tests/unit tests/flows --ignore tests/real/hosts --ignore tests/real/page --postgresql -n $$(($(CORES) + 1)) --dist worksteal --durations 30 $(ARGS)
+	@echo "== test: rules, whole simulated upgrades, commands and servers"
+	@$(PYTEST) tests/unit tests/flows --postgresql -n $$(($(CORES) + 2)) --dist worksteal --durations 30 $(ARGS)
 
 test-unit: $(STAMP) ## the quick tests: rules, plans, formats, the database; no processes
 	@$(PYTEST) tests/unit -n auto $(ARGS)
@@ -51,6 +51,11 @@ test-flows: $(STAMP) ## whole simulated tasks, commands and servers
 
 test-docs: $(STAMP) ## run the commands of the manual, page by page
 	@$(PYTEST) tests/manual -n $$(($(CORES) + 1)) --dist worksteal $(ARGS)
+
+test-real: $(STAMP) ## real programs: the rollback of a node, PostgreSQL, malformed HTTP, and all of test-page
+	@$(PROGRAMS) git openssl postgresql chromium
+	@echo "== test-real: the first run fetches the engines"
+	@$(PYTEST) tests/real --ignore tests/real/hosts --postgresql -n $$(($(CORES) + 1)) --dist worksteal $(ARGS)
 
 test-page: $(STAMP) ## the page in Chromium: each state by clicks, and without barriers
 	@$(PROGRAMS) chromium
@@ -69,12 +74,12 @@ test-ssh: $(STAMP) ## one real comparison and upgrade of three hosts over SSH by
 	@echo "== test-ssh: the first run makes three hosts and their packages, which takes minutes"
 	@$(PYTEST) tests/real/hosts -n 0 --timeout 3600 $(ARGS)
 
-test-long: ## all that make test, test-docs, test-page and test-ssh leave out: hours
+test-long: ## all that make test, test-docs, test-real and test-ssh leave out: hours
 	@$(MAKE) --keep-going test-lowest test-trials test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients
 	@$(MAKE) sim SEEDS=2300
 	@$(MAKE) sim SEEDS=500 ARGS="--first 1000000"
 
-test-trials: $(STAMP) ## seeded trials find each planted bug, and generated requests get only documented answers
+test-trials: $(STAMP) ## planted bugs are found, generated requests get documented answers, local nodes bear any crash
 	@$(PYTEST) tests/long/trials -n auto $(ARGS)
 
 test-alerts: $(STAMP) ## each alert fires when a simulated upgrade gets into its state, and no other alert does

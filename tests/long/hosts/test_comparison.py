@@ -17,9 +17,12 @@ from shardlift.hosts.ssh.commands import SshHosts
 from shardlift.hosts.ssh.sandbox import UnitSandbox
 from shardlift.model import EngineKind, SshLogin
 from shardlift.model.comparison import Request
+from tests.engine.secured import ADMIN
 from tests.engine.server import probed
 from tests.hosts import shop
+from tests.hosts.archives import TARGET, open_archive_books
 from tests.hosts.books import Books
+from tests.hosts.packages import ELASTICSEARCH_PLUGIN
 from tests.hosts.rack import BACKUPS, Rack, address
 from tests.hosts.shop import SECRET
 from tests.hosts.small import TARGETS, open_small_books
@@ -220,3 +223,22 @@ def test_what_cannot_work_is_refused_before_anything_starts(
     )
     assert "the sandbox needs 2.3 GiB more" in refused(fast_home, *words, "--on", address("h1"))
     assert books.rack.run("h1", "sudo ls -A /var/lib/shardlift-host") == ""
+
+
+def test_a_node_from_an_archive_is_compared_with_its_own_plugin(
+    rack: Rack, fast_home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Elasticsearch 8.19.0 with 9.2.4, on one of three nodes."""
+    books = open_archive_books(rack)
+    shop.fill(books, 500)
+    log_in(books, monkeypatch)
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", ADMIN[1])
+    command(
+        fast_home, "cluster", "adopt", "books", books.url, "--user", ADMIN[0], "--ca", str(books.ca), "--ssh", "ops@"
+    )
+    for file in (f"elasticsearch-{TARGET}.tar", f"{ELASTICSEARCH_PLUGIN}-{TARGET}.zip"):
+        command(fast_home, "image", "add", str(rack.home / "share/archives" / file))
+    found = shop.compare(fast_home, tmp_path, TARGET, "--on", "h2")
+    print(*((one["title"], one["new"]) for one in found["differences"]), sep="\n")
+    assert (found["node"], sources(found), found["compared"]["made"] > 100) == ("h2", {"shop": "", "letters": ""}, True)
+    assert [one for one in found["differences"] if one["change"] == "start"] == []
