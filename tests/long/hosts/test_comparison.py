@@ -27,6 +27,7 @@ from tests.hosts.rack import BACKUPS, Rack, address
 from tests.hosts.shop import SECRET
 from tests.hosts.small import TARGETS, open_small_books
 from tests.hosts.upgrades import UPGRADE_S, adopt, log_in, nothing_left, refused
+from tests.support.quick_start import command
 
 Shop = Callable[[str], Books]
 # What the engines were seen to answer differently: the change, and words of its finding.
