@@ -115,6 +115,19 @@ async def test_an_abort_ends_only_once_the_sandbox_is_gone(slow: Slow) -> None:
     assert slow.world.service.comparisons.private.of_job == {}
 
 
+async def test_the_status_names_the_host_of_a_sandbox_while_there_is_one(slow: Slow) -> None:
+    async def said() -> list[str]:
+        found = (await slow.world.call("GET", f"/api/v1/clusters/{slow.world.cluster.id}/status")).json()
+        return [one["answer"] for one in found["facts"] if one["label"] == "comparison"]
+
+    async with slow.runner():
+        job = await slow.begin()
+        await slow.starts.wait()
+        assert await said() == [f"with OpenSearch 3.4.0, in a sandbox on the host of {job.comparison.node}"]
+        await slow.world.service.operations.abort(job.id)
+    assert await said() == []
+
+
 async def test_it_gives_way_to_a_task_that_prepares_its_hosts(slow: Slow) -> None:
     async with slow.runner():
         job = await slow.begin()

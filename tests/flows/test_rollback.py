@@ -162,6 +162,20 @@ async def test_finalize_frees_the_files_also_of_a_host_that_comes_back_later(lab
     assert not await lab.service.leases.claimable()
 
 
+async def test_a_host_that_is_lost_in_the_upgrade_keeps_finalize_from_freeing_anything(lab: Lab) -> None:
+    task = await submit(lab)
+    await lab.crash_at("begun", DATA, SubStep.CLUSTER_REJOIN)
+    await lab.clock.sleep(120)
+    lab.world.write()
+    lab.world.kill_node(DATA)
+    lab.world.nodes[DATA].reachable = False
+    assert (await lab.drive()).status is TaskStatus.FAILED
+    await lab.service.abort(task.id)
+    with pytest.raises(RefusedError, match=f"has not finished, and {DATA} is not in the cluster") as refusal:
+        await lab.service.way_back.finalize(task)
+    assert ("lost for good" in refusal.value.remedy, keeping(lab)) == (True, {MASTER, DATA})
+
+
 async def test_a_rolling_upgrade_keeps_nothing(fast_home: Path) -> None:
     async with open_lab(fast_home) as lab:
         task = await lab.submit()

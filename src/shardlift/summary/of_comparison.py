@@ -10,7 +10,7 @@ from shardlift.model.comparison import Change, Comparison, Difference, Omitted, 
 from shardlift.model.job import Job
 from shardlift.service.operations import Operation
 from shardlift.summary.data import Fact, State, Summary
-from shardlift.summary.wording import count, joined, message, roughly, sentence, text
+from shardlift.summary.wording import at_time, count, joined, message, named, roughly, sentence, text
 from shardlift.text.printed import command
 from shardlift.text.readable import release_name, some
 
@@ -106,6 +106,18 @@ def places(difference: Difference) -> dict[str, str]:
     fields = f"{some(difference.fields)} in " if difference.fields else ""
     found = {"Where": f"{fields}{some(difference.indices)}", "Queries": f"{origins(difference.queries)}{lines}"}
     return {label: words for label, words in found.items() if words}
+
+
+def running_comparison(jobs: Sequence[Job], now: datetime) -> Iterator[Fact]:
+    """Yield why a second engine runs on a host."""
+    for job in jobs:
+        if job.comparison is not None and job.ended_at is None:
+            where = text(
+                "with {}, in a sandbox on the host of {}",
+                release_name(job.comparison.target),
+                named(job.comparison.node),
+            )
+            yield Fact("comparison", where, text("started {}", at_time(job.created_at, now)))
 
 
 def last_comparison(cluster: Cluster, goal: Image, jobs: Sequence[Job], now: datetime) -> Fact:

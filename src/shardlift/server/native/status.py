@@ -16,6 +16,7 @@ from shardlift.server.native.schemas import Document, FactDocument, NowDocument,
 from shardlift.server.native.summaries import now_of
 from shardlift.summary import standings, summaries
 from shardlift.summary.of_all import counted, headline, needs_nothing
+from shardlift.summary.of_comparison import running_comparison
 from shardlift.summary.standing import Standing
 from shardlift.summary.status import facts, node_lines
 from shardlift.watching.monitor import OLD_S
@@ -130,12 +131,14 @@ async def _status(caller: Caller, standing: Standing, *, of_task: bool) -> Statu
     else:
         records, summary = [], await summaries.of_cluster(service, standing, may_act=may_act, may_rebuild=may_rebuild)
     nodes = node_lines(standing, await standings.elected(service, standing))
+    compares = running_comparison(await service.comparisons.latest(cluster, 1), standing.now)
+    known = (*facts(standing, records, of_task=of_task), *compares)
     return Status(
         cluster_id=cluster.id,
         name=cluster.name,
         task_id=None if task is None else task.id,
         ref=None if task is None else await ref_of(caller, task, cluster.name),
         summary=SummaryDocument.model_validate(summary),
-        facts=[FactDocument.model_validate(one) for one in facts(standing, records, of_task=of_task)],
+        facts=[FactDocument.model_validate(one) for one in known],
         nodes=[NodeLineDocument.model_validate(one) for one in nodes],
     )

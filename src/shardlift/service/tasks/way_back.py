@@ -80,7 +80,8 @@ class WayBack:
             rollback = command("shardlift task rollback {}", cluster.name)
             raise RefusedError(
                 f"cluster {cluster.name} may still need its kept files: {problem}",
-                remedy=f"repair the cluster, then try again; or return to {kept.release} with `{rollback}`",
+                remedy=f"repair the cluster, then try again; or return to {kept.release} with `{rollback}`; "
+                "if a host is lost for good, see `shardlift docs way-back`",
             )
 
         async def attempt() -> tuple[str, ...]:
