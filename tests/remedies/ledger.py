@@ -31,6 +31,7 @@ _REAL, _CASES = "long/engines/test_remedies.py::", "long/engines/test_remedy_cas
 _SHELL, _HOSTS = "unit/test_shell_remedies.py::", "long/hosts/test_remedies.py::"
 _UPGRADED, _OLD = f"{_REAL}test_opensearch", f"{_REAL}test_elasticsearch"
 _RUNBOOK = f"{_REAL}test_a_runbook_is_followed_and_an_old_index_becomes_read_only"
+_DOWNTIME = f"{_REAL}test_the_runbook_of_a_downtime_is_followed"
 _LINE = "long/hosts/test_printed_line.py::test_the_printed_line_upgrades_a_host_and_starts_its_engine_once"
 _UNIT = f"{_HOSTS}test_a_unit_that_would_not_start_does_afterwards"
 _MODULE = "the archives for tests lack the module {}"
@@ -47,9 +48,7 @@ LEDGER: dict[str, Tried | Untried] = {
     ),
     "blocked_copies.not_asked_finding": Tried(1, f"{_CASES}test_the_engine_answers_each_question_that_a_remedy_names"),
     "cluster_state._surplus_replicas": Tried(1),
-    "downtime.no_transient_settings": Untried(
-        1, "its trouble needs a stop of all nodes; `leftovers.allocation_enabled` tries the same removal"
-    ),
+    "downtime.no_transient_settings": Tried(1, _DOWNTIME),
     "hosts._rebuild": Tried(2, _RUNBOOK),
     "leftovers.allocation_enabled": Tried(2),
     "leftovers.archived_removal": Tried(1, _UPGRADED),
@@ -102,7 +101,7 @@ LEDGER: dict[str, Tried | Untried] = {
     "runbook._restore": Tried(1, _RUNBOOK),
     "runbook._upgrade": Tried(4, _RUNBOOK, but="a name with a comma"),
     "runbook._upgrade_modes": Untried(1, _MODULE.format("x-pack-ml")),
-    "runbook._with_downtime": Untried(3, "`runbook._upgrade` tries the same requests, but not around a full stop"),
+    "runbook._with_downtime": Tried(3, _DOWNTIME),
     "undo_log.__init__": Tried(1, _UPGRADED),
     # Commands on hosts
     "by_hand._deb": Tried(2, _LINE),

@@ -17,7 +17,7 @@ import pytest
 
 from shardlift.execution.executor import Event
 from shardlift.images.catalogue import Catalogue
-from shardlift.model import Policy, StepStatus, Strategy, Task, TaskStatus
+from shardlift.model import Node, Policy, StepStatus, Strategy, Task, TaskStatus
 from shardlift.model.requests import UpgradeRequest
 from shardlift.planning.advice.runbook import Action
 from shardlift.planning.rules.placement import searchable_snapshots
@@ -273,6 +273,33 @@ async def test_a_runbook_is_followed_and_an_old_index_becomes_read_only() -> Non
             assert (await managed.rest("GET", f"/{name}/_count"))["count"] == DOCUMENTS
 
 
+async def test_the_runbook_of_a_downtime_is_followed() -> None:
+    """A transient setting hides a persistent one, with which no shard would start after the stop."""
+    async with real_cluster(_SOURCE, count=2) as real, managed_cluster(real) as managed:
+        for ask in (*filled("bad", shards=2), *filled("pair", shards=2, replicas=1)):
+            await managed.rest(*ask)
+        enable = f"{ALLOCATION}.enable"
+        await managed.rest("PUT", "/_cluster/settings", {"persistent": {enable: "none"}, "transient": {enable: "all"}})
+        asked = UpgradeRequest(cluster_id=managed.cluster_id, image=_TARGET, policy=Policy(downtime=True))
+        (found,) = (one for one in (await managed.service.check(asked)).blocking if one.rule == "no_transient_settings")
+        await managed.rest(*request_in(found.remedy))
+        for action in await managed.service.runbook(asked):
+            say(f"{action.where}: {action.command}; until {action.until}")
+            node = next((one for one in real.nodes if one.name == action.node), None)
+            if action.where == "cluster":
+                await managed.rest(*request_in(action.command))
+            elif node is not None and action.until == "its process has ended":
+                await real.stop(node)
+            elif node is not None:
+                await change_stopped(real, node, _TARGET)
+                await (real.start if action.until else real.driver.start)(node)
+        await managed.stable("&wait_for_nodes=2&wait_for_status=green")
+        assert {str(node.version) for node in await real.engine.nodes()} == {"3.4.0"}
+        assert await managed.settings() == {"persistent": {}, "transient": {}}
+        for name in ("bad", "pair"):
+            assert (await managed.rest("GET", f"/{name}/_count"))["count"] == DOCUMENTS
+
+
 async def do_by_hand(managed: ManagedCluster, action: Action, target: str) -> None:
     say(f"{action.where}: {action.command}; until {action.until}")
     if action.where == "cluster":
@@ -292,14 +319,18 @@ async def do_by_hand(managed: ManagedCluster, action: Action, target: str) -> No
 
 async def install(managed: ManagedCluster, name: str, reference: str) -> None:
     """Do what a package manager does."""
-    real, key = managed.real, reference.replace(":", "-")
-    node, image = next(one for one in real.nodes if one.name == name), Catalogue(real.images).find(reference)
+    node = next(one for one in managed.real.nodes if one.name == name)
+    await managed.real.stop(node)
+    await change_stopped(managed.real, node, reference)
+    await managed.real.start(node)
+
+
+async def change_stopped(real: RealCluster, node: Node, reference: str) -> None:
+    image, key = Catalogue(real.images).find(reference), reference.replace(":", "-")
     await real.driver.prepare(image)
-    await real.stop(node)
     await real.driver.backup(node, key=key)
     await real.driver.switch(node, image, key=key, fresh_data=False)
     await real.driver.restore(node, image, key=key)
-    await real.start(node)
 
 
 async def test_elasticsearch() -> None:
