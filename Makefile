@@ -52,7 +52,7 @@ test-flows: $(STAMP) ## whole simulated tasks, commands and servers
 test-docs: $(STAMP) ## run the commands of the manual, page by page
 	@$(PYTEST) tests/manual -n $$(($(CORES) + 1)) --dist worksteal $(ARGS)
 
-test-real: $(STAMP) ## real programs: the rollback of a node, PostgreSQL, malformed HTTP, and all of test-page
+test-real: $(STAMP) ## real programs: the rollback of a node, PostgreSQL, attacks, the wheel, and all of test-page
 	@$(PROGRAMS) git openssl postgresql chromium
 	@echo "== test-real: the first run fetches the engines"
 	@$(PYTEST) tests/real --ignore tests/real/hosts --postgresql -n $$(($(CORES) + 1)) --dist worksteal $(ARGS)

@@ -139,7 +139,7 @@ LEDGER: dict[str, Tried | Untried] = {
     "audit_export._append": Tried(1, f"{_SHELL}test_the_folder_of_the_audit_file_becomes_safe"),
     "encryption._load": Tried(1, f"{_SHELL}test_a_master_key_that_others_can_read_becomes_private"),
     "guarded.remove": Tried(
-        1, "flows/test_attack_engine_user.py::test_folders_nested_without_end_are_deleted_or_an_error_with_a_remedy"
+        1, "real/test_attack_engine_user.py::test_folders_nested_without_end_are_deleted_or_an_error_with_a_remedy"
     ),
     "pem._from_der": Tried(1, f"{_SHELL}test_a_pkcs12_file_becomes_pem"),
     "sqlite_schema._way_back": Tried(
