@@ -6,6 +6,7 @@ import json
 import random
 import re
 import shutil
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -53,9 +54,12 @@ def create(books: Books, name: str, fields: dict[str, Any], **settings: object) 
     books.call("PUT", f"/{name}", {"settings": own, "mappings": {"properties": fields}}).raise_for_status()
 
 
-def write(books: Books, name: str, documents: list[dict[str, Any]]) -> None:
+def write(
+    books: Books, name: str, documents: list[dict[str, Any]], header: Callable[[int], dict[str, Any]] = lambda _: {}
+) -> None:
     for first in range(0, len(documents), 5000):
-        lines = "".join(f'{{"index":{{}}}}\n{json.dumps(one)}\n' for one in documents[first : first + 5000])
+        page = enumerate(documents[first : first + 5000], first)
+        lines = "".join(f"{json.dumps({'create': header(at)})}\n{json.dumps(one)}\n" for at, one in page)
         answer = httpx.post(
             f"{books.url}/{name}/_bulk?refresh=true&filter_path=errors", content=lines, auth=ADMIN,
             headers={"Content-Type": "application/x-ndjson"}, verify=trusting(books.ca), timeout=300,

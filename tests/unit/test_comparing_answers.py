@@ -210,3 +210,12 @@ def test_a_shape_keeps_what_is_no_data() -> None:
         '_search?q=? {"size": 0, "query": {"regexp": {"tag": "~?"}}, '
         '"aggs": {"?1": {"terms": {"field": "tag", "order": {"_term": "asc"}}}}}'
     )
+
+
+def test_equal_hits_may_change_places_across_the_end_of_those_whose_content_counts() -> None:
+    old, new = hits(*((str(at), 1.0) for at in range(30))), hits(*((str(at), 1.0) for at in (*range(5, 30), *range(5))))
+    for hit in (*old.body["hits"]["hits"], *new.body["hits"]["hits"]):
+        hit["highlight"] = {"title": [hit["_id"]]}
+    assert changes(old, new) == []
+    new.body["hits"]["hits"][0]["highlight"] = {"title": ["other"]}
+    assert changes(old, new) == [Change.FORMAT]

@@ -13,6 +13,8 @@ from urllib.parse import quote, urlencode
 from shardlift.model.comparison import Query, Reply, Request
 
 _HITS_MAX, _PART_MAX = 1000, 200_000  # that an answer keeps: hits, and characters of a part
+WHOLE_HITS = 10
+"""Of so many hits, the content counts. Of the others, only place and score do."""
 # They differ between versions, and no client depends on them; or they repeat what the scores say.
 _NOISE = frozenset({"_type", "doc_count_error_upper_bound", "max_score", "_score", "score", "_ignored"})
 _OF_PLACE = frozenset({"_index", "_id", "sort", "_shard", "_node", "_explanation"})
@@ -46,6 +48,7 @@ class Answer:
     parts: Mapping[str, Any] = field(default_factory=dict)
     warnings: frozenset[str] = frozenset()
     took_ms: int | None = None
+    too_large: bool = False
 
     @property
     def good(self) -> bool:
@@ -75,6 +78,12 @@ def request_of(query: Query, *, may_write: bool = False) -> Request:
     return Request("GET", path_of(query, **uncached), query.body)
 
 
+def without_documents(query: Query) -> Query:
+    """Return the search with a smaller answer."""
+    params = {key: one for key, one in query.params.items() if not key.startswith("_source")}
+    return replace(query, body={**query.body, "_source": False}, params=params)
+
+
 def of_matches(query: Query, answer: Answer) -> Query | None:
     """Return a query that sums up all matches of this one. None if the answer has them all, or if nothing can."""
     body, params = query.body, {key: one for key, one in query.params.items() if key not in {"size", "from", "sort"}}
@@ -100,7 +109,7 @@ def answer_of(query: Query, reply: Reply) -> Answer:
     """Return what counts of the reply."""
     body, warnings = reply.body, frozenset(reply.warnings)
     if not reply.status or not isinstance(body, dict) or body.get("timed_out"):
-        return Answer(known=False)
+        return Answer(known=False, too_large=reply.too_large)
     accepted = reply.status < HTTPStatus.MULTIPLE_CHOICES or (query.writes and reply.status == HTTPStatus.CONFLICT)
     failures = body.get("_shards", {}).get("failures", ())
     if not accepted or failures:
@@ -112,11 +121,17 @@ def answer_of(query: Query, reply: Reply) -> Answer:
         status=reply.status,
         total=total["value"] if isinstance(total, dict) else total,
         exact=not isinstance(total, dict) or total["relation"] == "eq",
-        hits=tuple(map(_hit, hits.get("hits", ())[:_HITS_MAX])),
+        hits=tuple(_hit(one, whole=at < WHOLE_HITS) for at, one in enumerate(hits.get("hits", ())[:_HITS_MAX])),
         parts={name: _bounded(_plain(body[name])) for name in ("aggregations", "suggest", "tokens") if name in body},
         warnings=warnings,
         took_ms=body.get("took"),
     )
+
+
+def sharing(answer: Answer, earlier: Answer) -> Answer:
+    """Return the answer with the parts of an earlier one that are equal, so that they need memory only once."""
+    hits = earlier.hits if earlier.hits == answer.hits else answer.hits
+    return replace(answer, hits=hits, parts=earlier.parts if earlier.parts == answer.parts else answer.parts)
 
 
 def reason_of(error: Any) -> str:
@@ -135,11 +150,10 @@ def reason_of(error: Any) -> str:
     return said if silent or inner["reason"] in said else f"{said}: {inner['reason']}"
 
 
-def _hit(hit: Mapping[str, Any]) -> Hit:
-    content = {key: _plain(one) for key, one in hit.items() if key not in _NOISE | _OF_PLACE | {"_source"}}
-    source = {"_source": _digest(hit["_source"])} if "_source" in hit else {}
+def _hit(hit: Mapping[str, Any], *, whole: bool) -> Hit:
+    content = _plain({key: one for key, one in hit.items() if key not in _OF_PLACE}) if whole else {}
     sort = tuple(hit["sort"]) if "sort" in hit else None
-    return Hit(f"{hit.get('_index')}/{hit.get('_id')}", hit.get("_score"), sort, content | source)
+    return Hit(f"{hit.get('_index')}/{hit.get('_id')}", hit.get("_score"), sort, content)
 
 
 def _plain(value: Any) -> Any:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any
 
-from shardlift.comparing.answers import Answer, Hit
+from shardlift.comparing.answers import WHOLE_HITS, Answer, Hit
 from shardlift.model.comparison import Change, Query
 from shardlift.text.readable import counted
 
@@ -76,7 +76,7 @@ def judged(query: Query, old: Answers, new: Answers) -> list[Seen]:
 def slower(old: Answers, new: Answers, usual_factor: float) -> Seen | None:
     """Return it if even the best run is much slower. `usual_factor`: of most queries; it shows a busy host."""
     before, after = old.least_ms, new.least_ms
-    if before is not None and new.runs and not any(one.known or one.error for one in new.runs):
+    if before is not None and new.runs and not any(one.known or one.error or one.too_large for one in new.runs):
         return Seen(Change.SLOWER, f"{before:,} ms", "no whole answer in time")
     if before is None or after is None or after - before < _SLOWER_MS * max(usual_factor, 1):
         return None
@@ -98,7 +98,7 @@ def _differences(query: Query, old: Answer, new: Answer) -> Iterator[Seen]:
     elif len(old.hits) != len(new.hits):  # such as with `collapse` or `search_after`
         yield Seen(Change.MATCHES, f"a page of {_count(len(old.hits))}", f"a page of {_count(len(new.hits))}")
     yield from _ranking(query, old.hits, new.hits)
-    again = {one.id: one for one in new.hits}
+    again = {one.id: one for one in new.hits[:WHOLE_HITS]}
     for hit in (one for one in old.hits if one.id in again):
         for name, part in hit.content.items():
             for _, before, after in _changed(part, again[hit.id].content.get(name), name, 0):

@@ -132,7 +132,10 @@ class Sandbox(ABC):
 
     @abstractmethod
     async def ask(self, requests: Sequence[Request], *, each_s: int) -> list[Reply]:
-        """Send the requests one after the other. None at all only renew the deadline."""
+        """Send the requests one after the other. None at all only renew the deadline.
+
+        Returns the first answers, as many as fit into 4 MiB, and at least one. The next request may have been sent too.
+        """
 
     @abstractmethod
     async def remove(self, *, tidy: bool) -> None:

@@ -95,6 +95,7 @@ class Reply:
     status: int = 0
     body: Any = None
     warnings: tuple[str, ...] = ()
+    too_large: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,7 @@ from shardlift.model import EngineKind, SshLogin
 from shardlift.model.comparison import Request
 from tests.engine.secured import ADMIN
 from tests.engine.server import probed
-from tests.hosts import shop
+from tests.hosts import shop, zoo
 from tests.hosts.archives import TARGET, open_archive_books
 from tests.hosts.books import Books
 from tests.hosts.packages import ELASTICSEARCH_PLUGIN
@@ -156,6 +156,28 @@ async def test_the_same_release_and_a_patch_give_no_finding(
             if not run:
                 await asyncio.to_thread(shop.delete_some, books)
                 await asyncio.to_thread(shop.take_snapshot, books)
+
+
+@pytest.mark.parametrize("engine", DIFFERENCES)
+def test_unusual_indices_are_compared_without_a_false_alarm(
+    rack: Rack, fast_home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, engine: str
+) -> None:
+    books = open_small_books(rack, engine, 1, role_of(EngineKind(engine), samples=True))
+    zoo.fill(books)
+    log_in(books, monkeypatch)
+    adopt(books, fast_home)
+    usable = {*zoo.KINDS, *[zoo.STREAM] * (engine == "opensearch")} - {"shut", ".dashboards"}
+    (tmp_path / "own.txt").write_text(
+        'GET long/_search\n{"size": 1, "sort": ["_doc"]}\n' * 9 + "GET long/_search?size=60"
+    )
+    found = shop.compare(fast_home, tmp_path, books.version, "--queries", str(tmp_path / "own.txt"))
+    assert (found["compared"]["file"], found["queries_left_out"]) == (10, []), "their answers have megabytes"
+    assert (found["differences"], found["notes"], sources(found)) == ([], [], dict.fromkeys(usable - {"bare"}, ""))
+    shop.take_snapshot(books)
+    found = shop.compare(fast_home, tmp_path, TARGETS[engine])
+    assert (found["notes"], sources(found)) == ([], dict.fromkeys(usable, "nightly"))
+    assert [one for one in found["differences"] if one["change"] in {"start", "write", "tokens"}] == []
+    assert with_secret(fast_home, tmp_path) == []
 
 
 async def test_a_comparison_ends_at_any_time_and_leaves_nothing(shop_of: Shop, fast_home: Path, tmp_path: Path) -> None:

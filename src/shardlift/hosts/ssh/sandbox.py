@@ -70,7 +70,7 @@ class UnitSandbox(Sandbox):
         sent, limit_s = b"".join(_sent(one) + b"\0" for one in requests), each_s * len(requests) + 60
         relayed = await self._agent.relay("ask", self._key, str(each_s), stdin=sent, timeout_s=limit_s)
         replies = await asyncio.to_thread(lambda: [_reply(one) for one in relayed.split(b"\0")[:-1]])
-        if len(replies) != len(requests):
+        if not bool(requests) <= len(replies) <= len(requests):
             raise DriverError(
                 f"{self._agent.host.name}: the sandbox has answered {len(replies)} of {len(requests)} requests",
                 remedy="begin the comparison again",
@@ -127,7 +127,9 @@ def _reply(raw: bytes) -> Reply:
     parser = HttpResponseParser(parts)
     try:
         parser.feed_data(raw)
+        if not parts.whole:
+            return Reply(too_large=bool(parts.body))
         body = json.loads(parts.body.decode(errors="replace") or "{}")
     except (HttpParserError, ValueError, RecursionError):
         return Reply()
-    return Reply(parser.get_status_code(), body, tuple(parts.warnings)) if parts.whole else Reply()
+    return Reply(parser.get_status_code(), body, tuple(parts.warnings))

@@ -4,19 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import statistics
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from shardlift.comparing.answers import Answer, answer_of, matches_in, of_matches, request_of
+from shardlift.comparing.answers import (
+    Answer,
+    answer_of,
+    matches_in,
+    of_matches,
+    request_of,
+    sharing,
+    without_documents,
+)
 from shardlift.comparing.fields import fields_of, names_of, typical
 from shardlift.comparing.judge import Answers, Seen, comparable, judged, slower
 from shardlift.comparing.made import made_for, with_min_score
+from shardlift.errors import DriverError
 from shardlift.model.comparison import Origin, Query, Request
-from shardlift.work.comparison.bench import Bench, fine, path
+from shardlift.work.comparison.bench import Bench, fine, path, refusal
 
 _ASKING_S = 1800.0  # for each version; after that, no further queries begin
-_MADE_AT_ONCE, _OWN_AT_ONCE = 200, 20  # the answers to the application's own can be large
+_MADE_AT_ONCE, _OWN_AT_ONCE = 200, 20  # the application's own can be slow
 _DOCUMENTS, _RARE_FIELDS = (100, 10, 1), 20
 _RUNS_IF_SLOW = 5
 _ANALYZER = "index.analysis.analyzer."
@@ -41,8 +50,12 @@ class Asking:
     async def make_queries(self, index: str) -> None:
         """Add those for an index in the sandbox, whose mappings can be older than those of the cluster."""
         self.bench.say("making queries from the mappings")
-        found = (await self.bench.do("GET", path(index, "?flat_settings=true"))).body[index]
-        mappings, settings = found["mappings"], found["settings"]
+        if not fine(reply := await self.bench.do("GET", path(index, "?flat_settings=true"))):
+            raise DriverError(
+                f"the sandbox does not give the mappings of {index}: {refusal(reply, {index})}",
+                remedy="leave this index out with --indices",
+            )
+        mappings, settings = reply.body[index]["mappings"], reply.body[index]["settings"]
         analyzers = {key.removeprefix(_ANALYZER).split(".")[0] for key in settings if key.startswith(_ANALYZER)}
         hits = await self._documents(index, mappings)
         self.cases += map(Case, await asyncio.to_thread(made_for, index, mappings, sorted(analyzers), hits))
@@ -68,6 +81,10 @@ class Asking:
         """Ask twice, which shows the noise."""
         self._end_s = self.bench.clock.elapsed_s() + _ASKING_S
         await self._round(self.cases, f"asking {release}", old=True)
+        large = [one for one in self.cases if any(run.too_large for run in one.old.runs) and not one.query.writes]
+        for one in large:
+            one.query, one.old = without_documents(one.query), Answers()
+        await self._round(large, f"asking {release}", old=True)
         scores = ((one.query, [hit.score or 0 for run in one.old.runs for hit in run.hits]) for one in self.cases)
         limited = [Case(query) for query in (with_min_score(*pair) for pair in scores) if query]
         await self._round(limited, f"asking {release}", old=True)
@@ -103,16 +120,16 @@ class Asking:
 
     async def _round(self, cases: Sequence[Case], stage: str, *, old: bool) -> None:
         for one, answer in zip(cases, await self._answers([one.query for one in cases], stage, old=old), strict=False):
-            (one.old if old else one.new).runs.append(answer)
+            (one.old if old else one.new).runs.append(sharing(answer, one.old.runs[0]) if one.old.runs else answer)
 
     async def _answers(self, queries: Sequence[Query], stage: str, *, old: bool) -> list[Answer]:
         """Return the answers in their order. The last ones are missing if the time is over."""
         answers: list[Answer] = []
-        for batch in _batches(queries):
-            if self.bench.clock.elapsed_s() > self._end_s:
-                break
+        while len(answers) < len(queries) and self.bench.clock.elapsed_s() <= self._end_s:
             self.bench.say(stage, done_queries=len(answers), total_queries=len(queries))
-            replies = await self.bench.send([request_of(one, may_write=not old) for one in batch])
+            at_once = _MADE_AT_ONCE if queries[len(answers)].origin is Origin.MADE else _OWN_AT_ONCE
+            batch = queries[len(answers) : len(answers) + at_once]
+            replies = await self.bench.send_some([request_of(one, may_write=not old) for one in batch])
             answers += await asyncio.to_thread(list, map(answer_of, batch, replies))
         return answers
 
@@ -124,16 +141,3 @@ def _differences(cases: Sequence[Case], usual_factor: float) -> list[tuple[Query
         for seen in (*judged(one.query, one.old, one.new), slower(one.old, one.new, usual_factor))
         if seen
     ]
-
-
-def _batches(queries: Sequence[Query]) -> Iterator[list[Query]]:
-    batch: list[Query] = []
-    weight = 0
-    for one in queries:
-        batch.append(one)
-        weight += 1 if one.origin is Origin.MADE else _MADE_AT_ONCE // _OWN_AT_ONCE
-        if weight >= _MADE_AT_ONCE:
-            yield batch
-            batch, weight = [], 0
-    if batch:
-        yield batch

@@ -16,6 +16,7 @@ from shardlift.model.comparison import Origin, Query, Reply, Request
 from shardlift.system.clock import Clock
 
 QUERY_S, WORK_S = 60, 900
+TOO_LARGE = "its answer has more than 4 MiB"
 _LOOK_S, _IDLE_LOOKS = 5, 3
 _BUSY = ("initializing_shards", "number_of_in_flight_fetch", "number_of_pending_tasks")
 _ALIVE = Request("GET", "/_cluster/health?filter_path=cluster_name")
@@ -31,6 +32,8 @@ def fine(reply: Reply) -> bool:
 
 def refusal(reply: Reply, names: Collection[str] = ()) -> str:
     """Return why the engine has refused a request of ours, without values."""
+    if reply.too_large:
+        return TOO_LARGE
     said = reason_of(reply.body.get("error")) if isinstance(reply.body, dict) else ""
     return masked(said, Query(Origin.MADE, (), {}), names) or "it has not answered in time"
 
@@ -47,9 +50,15 @@ class Bench:
         self.progress = {"stage": stage, **counts}
 
     async def send(self, requests: Sequence[Request], each_s: int = QUERY_S) -> list[Reply]:
-        """Raises DriverError if the engine has ended."""
+        replies: list[Reply] = []
+        while len(replies) < len(requests):
+            replies += await self.send_some(requests[len(replies) :], each_s)
+        return replies
+
+    async def send_some(self, requests: Sequence[Request], each_s: int = QUERY_S) -> list[Reply]:
+        """Return the answers to the first requests, at least one. Raises DriverError if the engine has ended."""
         replies = await self.sandbox.ask(requests, each_s=each_s)
-        if replies and not replies[-1].status and not (await self.sandbox.ask([_ALIVE], each_s=QUERY_S))[0].status:
+        if not replies[-1].status and not (await self.sandbox.ask([_ALIVE], each_s=QUERY_S))[0].status:
             raise DriverError(
                 f"the engine in the sandbox has ended or hangs, at: {self.progress.get('stage')}",
                 remedy="it may lack memory: choose a larger host with --on, or fewer indices with --indices",

@@ -31,7 +31,7 @@ from shardlift.model.comparison import (
 )
 from shardlift.text.readable import release_name, some
 from shardlift.work.comparison.asking import Asking, Case
-from shardlift.work.comparison.bench import Bench, fine, path
+from shardlift.work.comparison.bench import TOO_LARGE, Bench, fine, path
 from shardlift.work.comparison.filling import Filling
 
 DEADLINE_S = 600
@@ -190,7 +190,9 @@ class Run:
         """Made queries that the present version refuses are no loss: they only try what it may know."""
         found = [*self._unasked]
         for one in cases:
-            if not all(run.known for run in one.old.runs) or not one.old.runs:
+            if any(run.too_large for run in one.old.runs):
+                found.append((one.query, TOO_LARGE))
+            elif not all(run.known for run in one.old.runs) or not one.old.runs:
                 found.append((one.query, "the sandbox has too little memory or time for it"))
             elif not comparable(one.old):
                 found += [(one.query, "the present version refuses it too")] * (one.query.origin is not Origin.MADE)

@@ -25,7 +25,7 @@
 #                                           start a new single node without network and security, with this heap, and
 #                                           say whether it starts; yes: on the data of its last start. Standard input is
 #                                           as for `rehearse`. After SECONDS without `ask`, the host deletes all of it
-#     ask KEY SECONDS                       send it the HTTP requests on standard input, and print the answers; NUL ends each
+#     ask KEY SECONDS                       send it the HTTP requests on standard input, and print 4 MiB of answers; NUL ends each
 #     sandbox-end                           delete it
 #     stop UNIT, kill UNIT, start UNIT      wait 2 s at most; ask `process`. After a stop, only `start` starts the engine
 #     note KEY UNIT SHA256                  standard input becomes a comment in the drop-in that keeps the engine stopped

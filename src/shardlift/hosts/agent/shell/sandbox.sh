@@ -7,7 +7,7 @@
 # Shardlift stays silent. After a power cut, the next boot deletes them.
 SANDBOX=$STATE/sandbox SANDBOX_AT_BOOT=/etc/tmpfiles.d/shardlift-sandbox.conf
 SANDBOX_NODE=shardlift-sandbox-node.service SANDBOX_KEEPER=shardlift-sandbox.service
-SANDBOX_PORT=19200 SANDBOX_START_SECONDS=600 ANSWER_BYTES=8388608
+SANDBOX_PORT=19200 SANDBOX_START_SECONDS=600 ANSWERS_BYTES=4194304 # as much as Shardlift reads of one command
 
 use_sandbox() { # from now on, the functions of the rehearsal work on the sandbox
     REHEARSAL=$SANDBOX REHEARSAL_SECONDS=$SANDBOX_START_SECONDS copy=$SANDBOX_NODE network=$SANDBOX_KEEPER
@@ -122,11 +122,12 @@ sandbox_start() { # MIB SECONDS yes|no: whether the node keeps the data of its l
 no_sandbox() { fail "the sandbox is gone: the host has rebooted, or its deadline has passed" "begin the comparison again"; }
 
 # One connection for each request, because an engine would work on the requests of one connection at the same time.
+# The output ends when it is full. The first answer is cut so that it fits, and Shardlift asks again for those that do not.
 ASK='trap "" PIPE
 while IFS= read -r -d "" request; do
-    { printf %s "$request" >&3 && timeout "$1" head -c "$2" <&3; } 2>/dev/null 3<>"/dev/tcp/127.0.0.1/$3"
-    printf "\0"
-done'
+    { printf %s "$request" >&3 && timeout "$1" head -c $(($2 - 1)) <&3; } 3<>"/dev/tcp/127.0.0.1/$3"
+    printf "\0" || exit
+done 2>/dev/null | head -c "$2"'
 
 ask() { # SECONDS for each request
     use_sandbox
@@ -136,7 +137,7 @@ ask() { # SECONDS for each request
     exec <"$file" # bash reads a pipe byte by byte
     rm -f "$file"
     # shellcheck disable=SC2046 # several words
-    nsenter -t "$pid" -n $(cat "$SANDBOX/identity") bash -c "$ASK" bash "$1" $ANSWER_BYTES $SANDBOX_PORT
+    nsenter -t "$pid" -n $(cat "$SANDBOX/identity") bash -c "$ASK" bash "$1" $ANSWERS_BYTES $SANDBOX_PORT
 }
 
 remove_sandbox() {

@@ -1,0 +1,56 @@
+"""The host agent relays requests to the sandbox. Answers can be larger than what Shardlift reads of one command."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import subprocess
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from shardlift.hosts.agent import systemd
+from shardlift.hosts.ssh.sandbox import UnitSandbox
+from shardlift.model.comparison import Request
+from shardlift.system.clock import SystemClock
+from shardlift.work.comparison.bench import Bench
+
+MIB = 1 << 20
+_SCRIPT = Path(systemd.__file__).parent / "shell" / "sandbox.sh"
+
+
+@dataclass
+class Agent:
+    """Runs the relay of the real script on this machine."""
+
+    port: int
+
+    async def relay(self, *_words: str, stdin: bytes, timeout_s: float) -> bytes:
+        line = f'. {_SCRIPT} && bash -c "$ASK" bash 60 $ANSWERS_BYTES {self.port}'
+        ended = await asyncio.to_thread(subprocess.run, ["sh", "-c", line], input=stdin, capture_output=True)
+        assert (ended.returncode, ended.stderr, len(ended.stdout) <= 4 * MIB) == (0, b"", True)
+        return ended.stdout
+
+
+async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """The path says how many letters the answer has."""
+    letters = (await reader.readuntil(b"\r\n\r\n")).split()[1][1:]
+    body = json.dumps("x" * int(letters) if letters.isdigit() else "alive").encode()
+    writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n%s" % (len(body), body))
+    writer.close()
+
+
+@pytest.fixture
+async def bench() -> AsyncIterator[Bench]:
+    async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
+        yield Bench(UnitSandbox(Agent(server.sockets[0].getsockname()[1]), "unit", "key", None), SystemClock())
+
+
+async def test_large_answers_arrive_whole_and_in_their_order_and_only_a_huge_one_is_lost(bench: Bench) -> None:
+    sizes = [1, 3 * MIB, 2 * MIB, 2, 9 * MIB, 3, 3 * MIB, 5 * MIB]
+    replies = await bench.send([Request("GET", f"/{one}") for one in sizes])
+    assert [None if one.too_large else len(one.body) for one in replies] == [
+        one if one < 4 * MIB else None for one in sizes
+    ]
