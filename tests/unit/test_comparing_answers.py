@@ -219,3 +219,18 @@ def test_equal_hits_may_change_places_across_the_end_of_those_whose_content_coun
     assert changes(old, new) == []
     new.body["hits"]["hits"][0]["highlight"] = {"title": ["other"]}
     assert changes(old, new) == [Change.FORMAT]
+
+
+def test_one_refused_word_is_one_finding_in_whichever_way_the_engine_says_it() -> None:
+    body = {"aggs": {"a": {"terms": {"field": "tag", "order": {"_term": "asc"}}}}}
+    own, made = replace(MATCH, body=body), Query(Origin.MADE, ("shop",), body, label="terms in the order of _term")
+    for_one = refusal(
+        "search_phase_execution_exception", "", caused_by={"reason": "Cannot find aggregation named [_term]"}
+    )
+    for_many = refusal(
+        "invalid_path", "Invalid aggregation order path [_term]. The provided aggregation [_term] either"
+    )
+    other = refusal("illegal_argument_exception", "Fielddata is disabled on [tag]")
+    found = found_in((made, ABC, for_many), (made, ABC, for_one), (made, ABC, other), (own, ABC, for_one))
+    assert [one.queries for one, _ in found] == [{Origin.FILE: 1, Origin.MADE: 2}, {Origin.MADE: 1}]
+    assert found[0][0].new == "status 400: search_phase_execution_exception: Cannot find aggregation named [_term]"

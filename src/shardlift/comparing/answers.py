@@ -145,7 +145,7 @@ def reason_of(error: Any) -> str:
     inner = error
     while isinstance(inner.get("caused_by"), dict):
         inner = inner["caused_by"]
-    said = f"{root.get('type')}: {root.get('reason')}"
+    said = f"{root.get('type')}: {root.get('reason') or ''}".removesuffix(": ")
     silent = "script_exception" in json.dumps(error) or not inner.get("reason") or inner is error
     return said if silent or inner["reason"] in said else f"{said}: {inner['reason']}"
 

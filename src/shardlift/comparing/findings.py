@@ -16,6 +16,7 @@ from shardlift.model.comparison import Change, Difference, Example, Origin, Quer
 _NAMES_MAX, _REQUEST_MAX = 20, 2000
 _COMMON_MIN = 3  # so many queries make a factor of scores a common one
 _COMPLEMENT = re.compile(r'"(?:regexp|include|exclude)": [^}]{0,200}~|/[^/"]{0,200}~[^/"]{1,200}/')
+_NAMED = re.compile(r"\[(\w{1,40})\]")
 _MONTH_NAME = re.compile(r"failed to parse date field .{1,100} with format \[[^\]]{0,60}(?:MMM|E)")
 _OF_DATES = "Names of months and days come from Java. Before the upgrade, reindex with a format that has only numbers."
 _LOOK = "Look for this query in your application, and read the breaking changes."
@@ -48,10 +49,11 @@ def findings(seen: Iterable[tuple[Query, Seen]], names: Collection[str]) -> list
     """Return one finding for each cause, the worst first; among equal ones, those of the application's own queries."""
     pairs = sorted(seen, key=lambda pair: (pair[1].change.rank, list(Origin).index(pair[0].origin)))
     factors = Counter(one.kind for _, one in pairs if one.change is Change.SCORES)
+    causes = [(_cause(query, one, names, factors), query, one) for query, one in pairs]
+    same = {cause.key: key for cause, query, one in causes if (key := _refused_words(query, one, names))}
     groups: dict[tuple[object, ...], tuple[_Cause, list[tuple[Query, Seen]]]] = {}
-    for query, one in pairs:
-        cause = _cause(query, one, names, factors)
-        groups.setdefault(cause.key, (cause, []))[1].append((query, one))
+    for cause, query, one in causes:
+        groups.setdefault(same.get(cause.key, cause.key), (cause, []))[1].append((query, one))
     # Two warnings that the same queries get, such as those for `from` and `to`, have one cause.
     distinct = {(group[0][1].change, *(id(query) for query, _ in group)): key for key, (_, group) in groups.items()}
     return [_finding(*groups[key], names) for key in distinct.values()]
@@ -73,6 +75,17 @@ def _cause(query: Query, seen: Seen, names: Collection[str], factors: Counter[st
         remedy = "Names of months and days come from Java. If clients read them, use a format with numbers."
         return _Cause((change, seen.kind), "Dates or numbers are written in another way", remedy)
     return _Cause((change, seen.kind, _subject(query, names)))
+
+
+def _refused_words(query: Query, seen: Seen, names: Collection[str]) -> tuple[str, ...]:
+    """Return the label of a made query that fails, and its words that the engine names. Empty if it names none.
+
+    An engine refuses one word in several ways, such as for one shard and for many.
+    """
+    if seen.change is not Change.FAILS or not query.label:
+        return ()
+    words = set(_NAMED.findall(privacy.cause_of(seen.said, query, names)))
+    return (query.label, *sorted(words)) if words else ()
 
 
 def _of_scores(factor: str, queries: int) -> _Cause:
