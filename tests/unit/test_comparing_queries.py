@@ -154,6 +154,11 @@ def test_the_budget_takes_each_series_before_a_second_day() -> None:
     assert (chosen.indices[:2], len(chosen.indices), len(chosen.whole)) == (("books", "logs-098"), 40, 2)
 
 
+def test_an_index_of_unknown_size_is_not_restored() -> None:
+    sizes = {"books": GIB, "red": None}
+    assert choice.choose(*cluster(sizes, sizes), (), (), 100 * GIB).whole == {"books"}
+
+
 def test_a_sandbox_keeps_the_disk_of_the_node_below_its_low_watermark() -> None:
     room = Room(memory_bytes=2 * GIB, free_bytes=20 * GIB, disk_bytes=100 * GIB)
     assert choice.lack_of(room, ClusterSettings()) == ""

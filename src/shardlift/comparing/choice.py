@@ -60,10 +60,15 @@ def heap_mib(room: Room) -> int:
     return max(_HEAP_MIN_MIB, min(_HEAP_MAX_MIB, room.memory_bytes // MIB // (2 * _MEMORY_PER_HEAP)))
 
 
-def disk_for_data(room: Room, settings: ClusterSettings) -> int:
-    """Return the bytes that the copies may take. The node's disk stays below its low watermark."""
+def kept_free(room: Room, settings: ClusterSettings) -> int:
+    """Return the bytes that a sandbox must leave. The node's disk stays below its low watermark."""
     low = (free_at_low(settings, room.disk_bytes) or room.disk_bytes // 5) if room.beside_data else 0
-    return room.free_bytes - low - int(room.disk_bytes * _KEPT_FREE) - _PACKAGE_BYTES
+    return low + int(room.disk_bytes * _KEPT_FREE)
+
+
+def disk_for_data(room: Room, settings: ClusterSettings) -> int:
+    """Return the bytes that the copies may take."""
+    return room.free_bytes - kept_free(room, settings) - _PACKAGE_BYTES
 
 
 def lack_of(room: Room, settings: ClusterSettings) -> str:
@@ -165,7 +170,8 @@ def choose(
             left_out[name] = "the budget has no room for more"
     whole, shards = set(), _SHARDS_MAX
     primaries = {one.name: one.primaries for one in seen.indices}
-    for name in sorted(seen.backups.keys() & chosen, key=sizes.__getitem__):
+    unknown = {copy.index for copy in seen.shards if copy.primary and copy.size_bytes is None}
+    for name in sorted((seen.backups.keys() & chosen) - unknown, key=sizes.__getitem__):
         more = max(0, sizes[name] - SAMPLE_BYTES)
         if more <= room and primaries[name] <= shards:
             whole.add(name)

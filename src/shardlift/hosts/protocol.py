@@ -124,10 +124,12 @@ class Sandbox(ABC):
         """Bring a release to the host, unless the node has it."""
 
     @abstractmethod
-    async def start(self, release: str, *, heap_mib: int, deadline_s: int, keeps_data: bool) -> str | None:
+    async def start(
+        self, release: str, *, heap_mib: int, deadline_s: int, free_mib: int, keeps_data: bool
+    ) -> str | None:
         """Start it, and wait for HTTP. Return the engine's words if it refuses to start. An earlier one is killed.
 
-        After `deadline_s` without `ask`, the host deletes it with its data.
+        After `deadline_s` without `ask`, or with less than `free_mib` of disk, the host deletes it with its data.
         """
 
     @abstractmethod

@@ -6,12 +6,14 @@ import asyncio
 import json
 import signal
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from shardlift.engine.roles import role_of
+from shardlift.errors import DriverError
 from shardlift.hosts.agent.systemd import HostAgent
 from shardlift.hosts.ssh.commands import SshHosts
 from shardlift.hosts.ssh.sandbox import UnitSandbox
@@ -210,25 +212,38 @@ async def test_a_comparison_ends_at_any_time_and_leaves_nothing(shop_of: Shop, f
     await nothing_left(rack, books.hosts)
 
 
-async def test_the_host_deletes_the_data_after_its_deadline_and_after_a_power_cut(rack: Rack) -> None:
+async def test_the_host_deletes_the_data_after_its_deadline_after_a_power_cut_and_before_its_disk_is_full(
+    rack: Rack,
+) -> None:
     books = open_small_books(rack, "opensearch", 1)
     hosts = SshHosts(SshLogin(), config=str(rack.home / "ssh_config"))
     sandbox = UnitSandbox(HostAgent(hosts.host("h1")), "opensearch.service", "one", None)
     left = f"sudo ls -d {_SANDBOX} /etc/tmpfiles.d/shardlift* 2>/dev/null; pgrep -cf '[E]node.name=sandbox'; true"
+    start = partial(sandbox.start, f"opensearch:{books.version}", heap_mib=512, free_mib=600, keeps_data=False)
+    gone = f"timeout 120 sudo sh -c 'while test -e {_SANDBOX}; do sleep 1; done'"
     try:
-        assert await sandbox.start(f"opensearch:{books.version}", heap_mib=512, deadline_s=60, keeps_data=False) is None
+        assert await start(deadline_s=60) is None
         (reply,) = await sandbox.ask([Request("GET", "/")], each_s=60)
         assert (reply.body["cluster_name"], _SANDBOX in rack.run("h1", left)) == ("sandbox", True)
-        rack.run("h1", f"timeout 120 sudo sh -c 'while test -e {_SANDBOX}; do sleep 1; done'")
+        rack.run("h1", gone)
         assert rack.run("h1", left).split() == ["0"]
 
-        start = sandbox.start(f"opensearch:{books.version}", heap_mib=512, deadline_s=600, keeps_data=False)
-        starting = asyncio.create_task(start)
+        starting = asyncio.create_task(start(deadline_s=600))
         await asyncio.to_thread(rack.run, "h1", f"until sudo test -e {_SANDBOX}/node; do sleep 0.2; done")
         rack.kill("h1")
         starting.cancel()
         rack.boot("h1")
         assert rack.run("h1", left).split() == ["0"]
+
+        await hosts.close()
+        rack.run("h1", "sudo mount -t tmpfs -o size=1g,mode=755 x /var/lib/shardlift-host")
+        hosts = SshHosts(SshLogin(), config=str(rack.home / "ssh_config"))
+        sandbox = UnitSandbox(HostAgent(hosts.host("h1")), "opensearch.service", "two", None)
+        assert await sandbox.start(*start.args, **start.keywords, deadline_s=600) is None
+        rack.run("h1", f"sudo fallocate -l 500M {_SANDBOX}/data1/large && {gone}")
+        assert rack.run("h1", left).split() == ["0"]
+        with pytest.raises(DriverError, match="its disk has run short"):
+            await sandbox.ask([Request("GET", "/")], each_s=60)
     finally:
         await hosts.close()
 

@@ -52,12 +52,15 @@ class UnitSandbox(Sandbox):
         if seen.text("installed") != image.reference:
             self._files[image.reference] = await self._bring(image, seen.text("kind"), seen.texts("edited"))
 
-    async def start(self, release: str, *, heap_mib: int, deadline_s: int, keeps_data: bool) -> str | None:
+    async def start(
+        self, release: str, *, heap_mib: int, deadline_s: int, free_mib: int, keeps_data: bool
+    ) -> str | None:
         package, _, version = release.partition(":")
         files, name = dict(self._files.get(release, {})), f"{package}.yml"
         own = files.get(name) or await self._agent.patient.read(self._unit, name) or b""
         files[name] = await asyncio.to_thread(_settings, own, name)
-        words = (self._key, self._unit, package, version, str(heap_mib), str(deadline_s), "yes" if keeps_data else "no")
+        how = (str(heap_mib), str(deadline_s), "yes" if keeps_data else "no", str(free_mib))
+        words = (self._key, self._unit, package, version, *how)
         ended = Answer(await self._agent.relay("sandbox-start", *words, stdin=archive_of(files), timeout_s=_STARTED_S))
         if ended.text("starts") not in {"yes", "no"}:
             raise DriverError(

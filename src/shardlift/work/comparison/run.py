@@ -52,6 +52,7 @@ class Run:
     samples: Samples
     bench: Bench
     _heap_mib: int = 0
+    _free_mib: int = 0
     _notes: list[str] = field(default_factory=list)
     _unasked: list[tuple[Query, str]] = field(default_factory=list)
 
@@ -94,7 +95,8 @@ class Run:
             raise RefusedError(f"{self.order.node} has {room.installed} by now", remedy="compare again")
         if lack := choice.lack_of(room, seen.settings):
             raise RefusedError(f"the host of {self.order.node} has no room any more: {lack}", remedy="compare again")
-        self._heap_mib, catalogue = choice.heap_mib(room), choice.Catalogue()
+        self._heap_mib, self._free_mib = choice.heap_mib(room), choice.kept_free(room, seen.settings) // choice.MIB
+        catalogue = choice.Catalogue()
         async for index in self.samples.described([one.name for one in seen.indices if not choice.unusable(one)]):
             catalogue.add(index)
         named = await asyncio.to_thread(catalogue.named_by, self.given)
@@ -117,8 +119,9 @@ class Run:
 
     async def _start(self, release: str, *, keeps_data: bool) -> str | None:
         self.bench.say(f"starting {release_name(release)} in a sandbox on the host of {self.order.node}")
-        sandbox = self.bench.sandbox
-        cause = await sandbox.start(release, heap_mib=self._heap_mib, deadline_s=DEADLINE_S, keeps_data=keeps_data)
+        cause = await self.bench.sandbox.start(
+            release, heap_mib=self._heap_mib, deadline_s=DEADLINE_S, free_mib=self._free_mib, keeps_data=keeps_data
+        )
         if cause is None:
             await self.bench.ready()
         return cause

@@ -21,10 +21,11 @@
 #                                           standard input is a tar archive of configuration files for the copy.
 #                                           A start counts for a day, while nothing changes: /run has a digest for that
 #     sandbox-room UNIT                     memory, disk and repositories that the sandbox of a comparison would have
-#     sandbox-start KEY UNIT PACKAGE VERSION MIB SECONDS yes|no
+#     sandbox-start KEY UNIT PACKAGE VERSION MIB SECONDS yes|no FREE
 #                                           start a new single node without network and security, with this heap, and
 #                                           say whether it starts; yes: on the data of its last start. Standard input is
-#                                           as for `rehearse`. After SECONDS without `ask`, the host deletes all of it
+#                                           as for `rehearse`. After SECONDS without `ask`, or with less than FREE MiB of
+#                                           disk, the host deletes all of it
 #     ask KEY SECONDS                       send it the HTTP requests on standard input, and print 4 MiB of answers; NUL ends each
 #     sandbox-end                           delete it
 #     stop UNIT, kill UNIT, start UNIT      wait 2 s at most; ask `process`. After a stop, only `start` starts the engine

@@ -13,7 +13,7 @@ main() {
     inspect | startable | process | installed | plugins | stop | kill | start | neighbours | footprint | keepable) count $# 1 && valid_unit "$1" ;;
     sandbox-room) count $# 1 && valid_unit "$1" ;;
     sandbox-start)
-        count $# 7 && valid_key "$1" && valid_unit "$2" && valid_package "$3" "$4"
+        count $# 8 && valid_key "$1" && valid_unit "$2" && valid_package "$3" "$4" && valid_count FREE "$8"
         valid_count MIB "$5" && valid_count SECONDS "$6" && valid_choice "$7"
         ;;
     ask) count $# 2 && valid_key "$1" && valid_count SECONDS "$2" ;;
@@ -65,7 +65,7 @@ main() {
     rehearse) rehearse "$4" ;;
     rehearse-network) rehearse_network ;;
     sandbox-room) sandbox_room ;;
-    sandbox-start) sandbox_start "$5" "$6" "$7" ;;
+    sandbox-start) sandbox_start "$5" "$6" "$7" "$8" ;;
     sandbox-end) sandbox_end ;;
     ask) ask "$2" ;;
     *) "$verb" ;;

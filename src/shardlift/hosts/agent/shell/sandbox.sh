@@ -4,7 +4,7 @@
 # staged one. It is made like the copy of a rehearsal, but has none of the node's metadata, settings and secrets, and its
 # network has only a loopback. So only `ask` reaches it.
 # A second unit keeps network and files between the two starts, and deletes them when it ends. It ends by itself if
-# Shardlift stays silent. After a power cut, the next boot deletes them.
+# Shardlift stays silent, or the disk runs short. After a power cut, the next boot deletes them.
 SANDBOX=$STATE/sandbox SANDBOX_AT_BOOT=/etc/tmpfiles.d/shardlift-sandbox.conf
 SANDBOX_NODE=shardlift-sandbox-node.service SANDBOX_KEEPER=shardlift-sandbox.service
 SANDBOX_PORT=19200 SANDBOX_START_SECONDS=600 ANSWERS_BYTES=4194304 # as much as Shardlift reads of one command
@@ -39,9 +39,10 @@ has_sandbox() { # whether that of this key runs, with a network of its own; set 
     test "${pid:-0}" != 0 && test "$(cat "$SANDBOX/key")" = "$key" && ! is_outside "$pid"
 }
 
-keeper_script() { # SECONDS: print the script that ends the sandbox after so long a silence
+keeper_script() { # SECONDS FREE: print the script that ends the sandbox after so long a silence, or with fewer MiB of disk
     cat <<END
-while test \$((\$(date +%s) - \$(stat -c %Y $SANDBOX/heard))) -lt $1; do sleep 5; done
+while test \$((\$(date +%s) - \$(stat -c %Y $SANDBOX/heard))) -lt $1 &&
+    test \$((\$(stat -f -c '%a * %S' $SANDBOX) >> 20)) -ge $2; do sleep 2; done
 systemctl stop --no-block $SANDBOX_KEEPER
 sleep 60
 END
@@ -53,7 +54,7 @@ keeper_unit() {
         "ExecStopPost=/bin/rm -rf $SANDBOX $SANDBOX_AT_BOOT /run/systemd/system/$copy /run/systemd/system/$network"
 }
 
-make_sandbox() { # SECONDS
+make_sandbox() { # SECONDS FREE
     remove_sandbox
     mkdir -p "$SANDBOX" "${SANDBOX_AT_BOOT%/*}" && printf 'R! %s\n' "$SANDBOX" $SANDBOX_AT_BOOT >$SANDBOX_AT_BOOT &&
         sync $SANDBOX_AT_BOOT || fail "the agent cannot write to $SANDBOX" "check that disk"
@@ -61,7 +62,7 @@ make_sandbox() { # SECONDS
     identity >"$SANDBOX/identity"
     readlink /proc/self/ns/net >"$SANDBOX/outside"
     : >"$SANDBOX/heard"
-    keeper_script "$1" >"$SANDBOX/keeper"
+    keeper_script "$1" "$2" >"$SANDBOX/keeper"
     keeper_unit >"/run/systemd/system/$network"
     systemctl start "$network" 2>/dev/null
     has_sandbox || rehearsed unknown "systemd does not give the sandbox a network of its own"
@@ -91,13 +92,13 @@ END
 
 sandbox_listens() { nsenter -t "$pid" -n bash -c ": </dev/tcp/127.0.0.1/$SANDBOX_PORT" 2>/dev/null; }
 
-sandbox_start() { # MIB SECONDS yes|no: whether the node keeps the data of its last start
+sandbox_start() { # MIB SECONDS yes|no FREE; yes: the node keeps the data of its last start
     use_sandbox
     describe
     folders=$(data_folders) heap_mib=$1
     data=$(printf '%s\n' "$folders" | head -n 1)
     trap 'exit 1' HUP INT TERM PIPE # after the program that runs, so that none writes to a deleted sandbox
-    test "$3" = yes || make_sandbox "$2"
+    test "$3" = yes || make_sandbox "$2" "$4"
     has_sandbox || no_sandbox
     systemctl stop "$copy" 2>/dev/null
     rm -rf "$SANDBOX/config" "$SANDBOX/new" "$SANDBOX/out" "$SANDBOX/errors"
@@ -119,7 +120,10 @@ sandbox_start() { # MIB SECONDS yes|no: whether the node keeps the data of its l
     put starts yes
 }
 
-no_sandbox() { fail "the sandbox is gone: the host has rebooted, or its deadline has passed" "begin the comparison again"; }
+no_sandbox() {
+    fail "the sandbox is gone: its disk has run short, its deadline has passed, or the host has rebooted" \
+        "compare again, perhaps with fewer --indices"
+}
 
 # One connection for each request, because an engine would work on the requests of one connection at the same time.
 # The output ends when it is full. The first answer is cut so that it fits, and Shardlift asks again for those that do not.
