@@ -114,9 +114,17 @@ def lose_power(rack: Rack) -> None:
 
 def test_a_backup_becomes_the_home_of_the_service(rack: Rack, books: Books) -> None:
     """With the commands of docs/production.md."""
-    before = ask(rack, "project list"), ask(rack, "cluster list"), ask(rack, "credentials")
+
+    def known() -> tuple[Any, ...]:
+        """A backup has no simulated nodes, so nothing answers there afterwards."""
+        clusters = [
+            one | {"now": None} if one["driver"] == "sim" else one for one in ask(rack, "cluster list")["clusters"]
+        ]
+        return ask(rack, "project list"), clusters, ask(rack, "credentials")
+
+    before = known()
     rack.run(HOST, _RESTORE)
-    assert (ask(rack, "project list"), ask(rack, "cluster list"), ask(rack, "credentials")) == before
+    assert known() == before
     assert rack.run(HOST, "sudo find /var/lib/shardlift ! -user shardlift") == ""
 
 
