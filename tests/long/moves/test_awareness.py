@@ -7,6 +7,7 @@ from itertools import count
 
 import pytest
 
+from shardlift.demo.client import Call
 from shardlift.engine.rest import open_engine
 from shardlift.model import AWARE_OF, BALANCE, forced_setting
 from shardlift.model.requests import MigrateRequest
@@ -44,8 +45,11 @@ async def test_indices_can_be_created_while_a_balanced_zone_moves() -> None:
         await real.stage.service.move(MigrateRequest(real.stage.cluster.id, B, C))
         moving = asyncio.ensure_future(real.drive())
         for number in count():
-            await real.rest("PUT", f"/daily-{number}?wait_for_active_shards=0", {"settings": {"number_of_replicas": 1}})
-            await real.rest("DELETE", f"/daily-{number}")
+            # A node may stop after it has done the work, and before it answers. So a retry uses another name.
+            first, again = (f"/daily-{number}-{name}?wait_for_active_shards=0" for name in "ab")
+            created = await real.client.call(Call("PUT", first, b'{"settings": {"number_of_replicas": 1}}', again))
+            assert created.ok, created
+            await real.rest("DELETE", f"/daily-{number}-a,daily-{number}-b?ignore_unavailable=true")
             if (await asyncio.wait([moving], timeout=5))[0]:
                 break
         await moving
