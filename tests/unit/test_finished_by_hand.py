@@ -11,7 +11,7 @@ import pytest
 from shardlift.execution.nodes.resume_state import ResumeState
 from shardlift.hosts.agent.node import UnitProcess, UnitState
 from shardlift.hosts.protocol import Completed
-from shardlift.model import Installed, NewHost, NodePlan, NodeSeen, Policy, StepRow, StepStatus, SubStep
+from shardlift.model import Installed, NewHost, NodePlan, NodeSeen, PluginSeen, Policy, StepRow, StepStatus, SubStep
 from shardlift.store.journal import Control
 from tests.support.clusters.observations import CLUSTER, NEW, member
 from tests.support.hosts.fake_agent import remote
@@ -34,10 +34,13 @@ class Case:
     rebooted: bool = False
     plan: dict[str, Any] = field(default_factory=dict)
     joined: bool = True
+    had: tuple[str, ...] = ()
+    loaded: tuple[str, ...] = ()
     reopened: bool = False
 
     async def nodes(self) -> tuple[NodeSeen, ...]:
-        return (replace(member(NODE.name, self.runs), id=self.node_id),) if self.joined else ()
+        plugins = tuple(PluginSeen(name, self.runs) for name in self.loaded)
+        return (replace(member(NODE.name, self.runs), id=self.node_id, plugins=plugins),) if self.joined else ()
 
     async def control(self, _task_id: str) -> Control:
         return Control(aborting=False, paused=False, approved=False, policy=self.policy)
@@ -51,6 +54,8 @@ class Case:
 
 CASES = {
     "upgraded": (Case(TARGET, TARGET), True),
+    "with its plugin": (Case(TARGET, TARGET, had=("analysis-icu",), loaded=("analysis-icu", "new")), True),
+    "without its plugin": (Case(TARGET, TARGET, had=("analysis-icu", "knn"), loaded=("knn",)), False),
     "old version": (Case(TARGET), False),
     "half installed": (Case(TARGET, TARGET, package="half-configured"), False),
     "not in the cluster": (Case(TARGET, TARGET, joined=False), False),
@@ -79,7 +84,7 @@ async def test_only_an_unfinished_node_stops_again(tmp_path: Path, case: Case, f
     if not image.id:
         _, upgraded = remote(tmp_path, installed=[Installed("deb", "opensearch", TARGET, "installed")])
         image = replace(image, id=await upgraded.current_image(NODE) or "")
-    known = {"ephemeral_id": "before", "node_id": "old"}
+    known = {"ephemeral_id": "before", "node_id": "old", "plugins": [f"{name} 2.19.4" for name in case.had]}
     rows: dict[tuple[str, int], StepRow] = {
         (NODE.name, step): StepRow(
             "task", NODE.name, step, "", StepStatus.SUCCESS if step < 7 else StepStatus.WAITING, "", 1, evidence=known

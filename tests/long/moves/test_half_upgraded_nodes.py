@@ -199,7 +199,8 @@ async def test_an_operator_starts_the_new_engine() -> None:
         task = await real.under_load(act)
         await assert_upgraded_again(real, task, node[0], PLUGINS, hand)
         plugins = await real.rest("GET", "/_cat/plugins?format=json&h=name,component,version")
-        assert {(row["component"], row["version"]) for row in plugins} == {("tiny", "3.4.0")}
+        loaded = {(row["name"], row["component"], row["version"]) for row in plugins}
+        assert loaded == {(one.name, "tiny", "3.4.0") for one in real.stage.cluster.nodes}
         assert await real.settings() == before
 
 

@@ -7,11 +7,11 @@ from dataclasses import replace
 from shardlift.execution.context import BOOT_PAUSE_S, READING_REST, Outcome, StepContext, StepFailedError
 from shardlift.execution.host_work.note import note_for
 from shardlift.execution.nodes.ended_process import engine_ended
+from shardlift.execution.nodes.missing_plugins import missing_plugins
 from shardlift.execution.nodes.spare_nodes import take_over
 from shardlift.hosts.ssh.scripts import script_of
 from shardlift.model import Health, SubStep
 from shardlift.model.sub_step import STOPPING
-from shardlift.releases.built_in import is_built_in
 from shardlift.system.program import said
 from shardlift.text.printed import named
 from shardlift.text.readable import counted
@@ -113,11 +113,8 @@ class ByDriver:
         )
 
     async def plugins(self, ctx: StepContext) -> Outcome:
-        before = ctx.evidence_of(SubStep.CONFIGURATION_BACKUP).get("plugins", [])
-        assert isinstance(before, list), "the backup writes a list"
         now = await ctx.driver.plugins(ctx.node)
-        wanted = {name for one in before if not is_built_in(name := str(one).split(" ", 1)[0], ctx.image)}
-        missing = sorted(wanted - {plugin.name for plugin in now})
+        missing = missing_plugins(ctx.evidence_of(SubStep.CONFIGURATION_BACKUP), ctx.image, now)
         if missing:
             raise StepFailedError(
                 "the target image lacks plugins that the node had",

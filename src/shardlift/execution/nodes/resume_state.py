@@ -18,6 +18,7 @@ import structlog
 
 from shardlift.engine.protocol import Engine
 from shardlift.execution.context import Outcome
+from shardlift.execution.nodes.missing_plugins import missing_plugins
 from shardlift.execution.undo_log import UndoLog
 from shardlift.hosts.protocol import Driver, Hosts, Provisioner
 from shardlift.model import ALLOCATION_ENABLE, Cluster, Image, NodePlan, NodeSeen, StepRow, StepStatus, SubStep
@@ -128,7 +129,11 @@ class ResumeState:
         if self._done(name, SubStep.PLUGIN_INSTALLATION) or not await self.runs(name):
             return False
         member = next((one for one in await self.engine.nodes() if one.name == name), None)
-        return member is not None and self._is_as_planned(plan, member) and await self._host_is_done(plan, hosts)
+        if member is None or not self._is_as_planned(plan, member):
+            return False
+        # The host's files do not tell: an engine loads its plugins only at its start.
+        missing = missing_plugins(self.rows[name, SubStep.CONFIGURATION_BACKUP].evidence, self.image, member.plugins)
+        return not missing and await self._host_is_done(plan, hosts)
 
     async def _host_is_done(self, plan: NodePlan, hosts: Driver) -> bool:
         """Whether the host has had all the work that needs a stopped node."""
