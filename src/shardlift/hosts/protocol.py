@@ -15,7 +15,7 @@ from typing import Protocol, TypeVar, cast
 
 from shardlift.errors import DriverError
 from shardlift.hosts.at_once import on_each
-from shardlift.model import Finding, ForcedZones, HostReport, Image, NewHost, Node, NodeSeen, PluginSeen
+from shardlift.model import Finding, ForcedZones, HostReport, Image, NewHost, Node, NodeSeen, PluginSeen, Rehearsal
 from shardlift.model.comparison import Reply, Request, Room
 from shardlift.system.program import Ended
 
@@ -419,6 +419,13 @@ class Keeper(Driver):
     @abstractmethod
     async def verify_kept(self, node: Node, *, key: str) -> None:
         """Raise DriverError unless release and data are whole and unchanged, and belong to this very node."""
+
+    async def rehearse_rollback(self, node: Node, *, key: str) -> Rehearsal:
+        """Start the old release in a sandbox, with the files that a rollback would restore, and check its certificates.
+
+        The node may be running, and nothing stays on its host. Only a driver with `inspects` has a sandbox.
+        """
+        return Rehearsal(starts=None, cause="the hosts of this cluster have no sandbox")
 
     @abstractmethod
     async def data_untouched(self, node: Node, *, key: str) -> bool:
