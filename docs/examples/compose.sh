@@ -11,6 +11,7 @@ name="VERSION_$(printf %s "$SHARDLIFT_NODE" | tr 'a-z.-' 'A-Z__')"
 case "$SHARDLIFT_ACTION" in
     stop) # only once the new image is here
         grep -q "^$name=" .env || { echo "$PWD/.env has no line $name=VERSION" >&2; exit 1; }
+        test -e ".env.before-$SHARDLIFT_VERSION" || cp -p .env ".env.before-$SHARDLIFT_VERSION"
         sed -i "s/^$name=.*/$name=$SHARDLIFT_VERSION/" .env
         docker compose pull "$SHARDLIFT_NODE"
         docker compose stop "$SHARDLIFT_NODE"

@@ -275,7 +275,8 @@ async def test_by_hand_it_says_what_to_do_and_waits_for_the_old_version(lab: Lab
             await lab.clock.sleep(1)
         rejection = await lab.until_blocked(await lab.service.task(task.rejection_id), f"you: on {canary}")
         assert rejection.waits.kind is WaitKind.HOST
-        assert "Move everything out of its data folder, install opensearch:2.19.4" in rejection.waits.evidence["todo"]
+        assert "move only those entries" in rejection.waits.evidence["todo"]
+        assert "Install opensearch:2.19.4" in rejection.waits.evidence["todo"]
         await person.stop(canary)
         await lab.clock.sleep(20)
         await person.start(canary)

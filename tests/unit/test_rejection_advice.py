@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from shardlift.model import Health, Version
-from shardlift.planning.advice.by_hand import instruction
+from shardlift.model import Health, NodePlan, Version
+from shardlift.planning.advice.by_hand import instruction, replacement_instruction
 from shardlift.planning.advice.by_hand_back import rejection_instruction
 from shardlift.planning.rejection import Surroundings, obstacle
 from tests.support.clusters.observations import CLUSTER, member
@@ -38,9 +38,19 @@ def test_the_line_for_a_canary_saves_what_the_line_back_needs() -> None:
     assert [saved in instruction(node, NEW, canary=canary) for canary in (True, False)] == [True, False]
     before, _, after = rejection_instruction(CANARY, OLD, "/data/a,/data/b").partition("systemctl stop")
     assert all(words in before for words in (f"ls {saved}/", "--download-only opensearch=2.19.4", "exit 1"))
-    assert all(words in after for words in ("find /data/a ", "find /data/b ", f"{saved}/* /etc/opensearch"))
+    assert all(words in after for words in ('"/data/a" "/data/b"', f"--backup=numbered {saved}/"))
 
 
-@pytest.mark.parametrize("data", ["", "/", "data", "/data/../etc", "/data; reboot", "/data/$(id)", "/a,"])
+@pytest.mark.parametrize(
+    "data", ["", "/", "data", "/data/../etc", "/data; reboot", "/data/$(id)", "/a,", "/a  b", '/a" "/b']
+)
 def test_a_data_path_that_is_not_plain_gets_words_and_no_command(data: str) -> None:
     assert "`" not in rejection_instruction(CANARY, OLD, data)
+
+
+def test_instructions_without_a_command_list_the_entries_to_move() -> None:
+    node, data = replace(CANARY, installed_as="tar"), "/mnt/data disk"
+    plan = NodePlan("id", node.name, "2.19.4", fresh_data=True)
+    for text in (rejection_instruction(node, OLD, data), replacement_instruction(node, OLD, plan, data)):
+        assert '"/mnt/data disk": nodes, _state, indices' in text
+        assert text.index("findmnt") < text.index("Stop the node, and move only") < text.index("initial_master_nodes")

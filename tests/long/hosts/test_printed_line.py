@@ -66,7 +66,7 @@ def test_the_printed_line_takes_a_canary_back_once_it_has_no_initial_masters(rac
     rack.run("h1", BOOTSTRAP)
     before = rack.run("h1", FILES)
     rack.run("h1", str(upgrade_commands(member("data-1", installed_as="deb"), make_image("3.4.0"), canary=True)))
-    rack.run("h1", "sudo -u opensearch touch /var/lib/opensearch/new")
+    rack.run("h1", "sudo -u opensearch mkdir -p /var/lib/opensearch/nodes/new /var/lib/opensearch/backups")
     rack.run("h1", "echo newer | sudo tee -a /etc/opensearch/opensearch.keystore")
     canary = replace(member("data-1", installed_as="deb"), version=Version(3, 4, 0))
     line = rejection_instruction(canary, make_image("2.19.4"), "/var/lib/opensearch").split("`")[1]
@@ -78,5 +78,6 @@ def test_the_printed_line_takes_a_canary_back_once_it_has_no_initial_masters(rac
     held = rack.run("h1", "apt-mark showhold; dpkg-query -Wf '${Version}' opensearch")
     assert (held.split(), rack.run("h1", FILES)) == (["opensearch", "2.19.4"], before)
     assert rack.run("h1", "sudo find /var/lib/opensearch -name new").startswith("/var/lib/opensearch/.rejected-")
+    rack.run("h1", "sudo test -d /var/lib/opensearch/backups")
     assert "No such file" in rack.run("h1", f"{line} 2>&1 || true"), "pasted again, it leaves the node alone"
     assert rack.run("h1", STARTS).split() == ["3", "active"]

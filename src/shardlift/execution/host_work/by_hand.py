@@ -49,7 +49,7 @@ class ByHand(ByOthers):
                     return Outcome("Someone has stopped the node.", {"todo": todo})
                 if members is None:
                     continue
-                if not todo or ctx.rejects is None:  # a node that stops no longer says where its data is
+                if not todo or not ctx.plan.fresh_data:  # a node that stops no longer says where its data is
                     todo = await _todo(ctx, members.get(ctx.node.name))
                 if await watch.may_stop():
                     then = "Shardlift continues when the node is back"
@@ -153,15 +153,22 @@ class _Watch:
 
 async def _todo(ctx: StepContext, member: NodeSeen | None) -> str:
     if ctx.rejects is not None:
-        place = None if member is None else (await ctx.engine.places()).get(member.name)
-        return rejection_instruction(member, ctx.image, place[2].get("data", "") if place else "")
+        return rejection_instruction(member, ctx.image, await _data_paths(ctx, member))
     if not ctx.replaced:
         return restart_instruction(member, ctx.policy)
     if ctx.plan.host is not None or ctx.plan.fresh_data:
-        return replacement_instruction(member, ctx.image, ctx.plan)
+        return replacement_instruction(
+            member, ctx.image, ctx.plan, "" if ctx.plan.host else await _data_paths(ctx, member)
+        )
     if ctx.policy.downtime:
         return downtime_instruction(member, ctx.image)
     return instruction(member, ctx.image, canary=ctx.plan.canary)
+
+
+async def _data_paths(ctx: StepContext, member: NodeSeen | None) -> str:
+    """Return `path.data` as the running node reports it. Empty if unknown."""
+    place = None if member is None else (await ctx.engine.places()).get(member.name)
+    return place[2].get("data", "") if place else ""
 
 
 async def _ask(ctx: StepContext, reason: str, todo: str, **more: str) -> None:

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable, Iterator
 
 from shardlift.model import EngineKind, Image, NodePlan, NodeSeen, Policy, Version
+from shardlift.planning.advice.data_paths import BOOTSTRAP, set_aside_instruction
 from shardlift.releases.built_in import is_built_in
 from shardlift.releases.packages import is_packaged, product_at, unit_of, vendor_package
 from shardlift.text.printed import command, named
@@ -33,7 +34,7 @@ def upgrade_commands(node: NodeSeen | None, image: Image, *, canary: bool = Fals
         return None
     saved, files = saved_files(image.engine, image.version)
     copy = f"mkdir -p -m 700 {saved}; cd /etc/{image.engine}; cp -a {' '.join(files)} {saved}"
-    save = f"test -e {saved}/{files[-1]} || ({copy})"
+    save = f"test -e {saved}/{files[-1]} || test -L {saved}/{files[-1]} || ({copy})"
     return command("sudo bash -ec {}", "; ".join((*([save] if canary else []), *package_steps(node, image))))
 
 
@@ -145,10 +146,10 @@ def restart_instruction(node: NodeSeen | None, policy: Policy) -> str:
     return ", then ".join(parts)
 
 
-def replacement_instruction(node: NodeSeen | None, image: Image, plan: NodePlan) -> str:
-    """Return what to do to replace a node, as `instruction` does for an upgrade."""
+def replacement_instruction(node: NodeSeen | None, image: Image, plan: NodePlan, data: str) -> str:
+    """Return what to do to replace a node, as `instruction` does for an upgrade. `data`: its reported data paths."""
     if plan.host is None:
-        return "stop the node, move everything out of its data folder, and start it"
+        return f"{set_aside_instruction(data)}. Remove {BOOTSTRAP} from its settings, and start it"
     zone = f", in zone {plan.to_zone}" if plan.to_zone else ""
     product = None if node is None else product_at(node.home)
     what = (
