@@ -81,6 +81,24 @@ cluster create news --driver sim --image opensearch:1.3.20 --data 1MiB --indices
 upgrade news --to opensearch:3.4.0 --reindex --yes --watch
 route show news
 route abort news
+cluster create shop --driver sim --image opensearch:2.19.4 --nodes 1 --data 1MiB --indices 1 --speed 5000
+check shop --downtime
+snapshot create shop --name before
+snapshot restore shop before --rename restored-*
+snapshot list shop
+upgrade shop --to opensearch:3.4.0 --downtime --watch
+status
+status shop
+cluster show shop
+task rollback shop
+task rollback shop --yes --watch
+task rollback shop --yes
+upgrade shop --to 3.4 --downtime --watch
+task finalize shop
+task reject shop
+key create --name reader --viewer
+host sudoers
+host agent
 audit list
 cluster nonsense
 """

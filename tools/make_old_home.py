@@ -90,6 +90,9 @@ class Release:
             done = [count for (count,) in connection.execute(_DONE)]
         return len(done) == _UNDER_WAY and max(done) >= _STEPS
 
+    def awaits_approval(self, name: str) -> bool:
+        return bool((self.ask(f"task show {name}")["waits"] or {}).get("kind") == "approval")
+
     def copies(self, cluster_id: str) -> Callable[[], bool]:
         """Return whether the simulated cluster has begun to copy an index."""
         (file,) = self._home.glob(f"*/{cluster_id}.json")
@@ -121,12 +124,25 @@ def make(release: Release) -> None:
     release.kill(f"reindex half-built --for {_OS_3} --yes", copies)
     copies = release.copies(release.create("half-built-hop", _OS_1, large))
     release.kill(f"upgrade half-built-hop --to {_OS_3} --reindex --yes --watch", copies)
+    make_recoveries(release)
     cluster = RestCluster([Member(f"data-{at}") for at in range(3)])
     with serving(cluster) as url:
         cluster.http_address = url.removeprefix("http://")
         release.ask(f"cluster adopt spare-hosts {url}")
         release.ask("host add spare-hosts spare-1.invalid --zone z1")
         release.ask("host add spare-hosts spare-2.invalid --zone z2")
+
+
+def make_recoveries(release: Release) -> None:
+    """Leave rollback data, a rollback that failed with all nodes stopped, and a canary that waits for approval."""
+    for name in ("rollback-data", "failed-rollback"):
+        release.create(name, _OS_2)
+        release.ask(f"upgrade {name} --to {_OS_3} --downtime --watch")
+    release.ask("fault add failed-rollback step --order 7 --node 2")
+    release.ask("task rollback failed-rollback --yes --watch", code=1)
+    release.create("waiting-canary", _OS_2)
+    release.ask(f"upgrade waiting-canary --to {_OS_3} --canary")
+    release.kill("task watch waiting-canary", lambda: release.awaits_approval("waiting-canary"))
 
 
 def main(commit: str) -> None:

@@ -15,7 +15,17 @@ import pytest
 
 from shardlift.background.loops import working
 from shardlift.config.settings import Settings
-from shardlift.model import NewHost, SnapshotState, TaskStatus, UpgradePath, UpgradePathStatus, WaitKind
+from shardlift.model import (
+    ALLOCATION_ENABLE,
+    EXCLUDE_NAME,
+    NewHost,
+    SnapshotState,
+    Task,
+    TaskStatus,
+    UpgradePath,
+    UpgradePathStatus,
+    WaitKind,
+)
 from shardlift.server.backends import open_home_service
 from shardlift.service.home.profile import read_credentials
 from shardlift.service.service import Service
@@ -26,6 +36,9 @@ STRATEGIES = ("auto", "in-place", "drain", "surge")
 OS_2, OS_3 = "opensearch:2.19.4", "opensearch:3.4.0"
 RUNNING, SUCCESS, FAILED = TaskStatus.RUNNING, TaskStatus.SUCCESS, TaskStatus.FAILED
 DOCUMENTS = 3 * (2**30 // 3 // 1024)  # of a half-built index: 1 GiB in three shards
+SCHEMAS = {"3e474f9c": "0017", "1f3a1b29": "0022"}
+WITH_PATHS = pytest.mark.parametrize("commit", SCHEMAS)
+RECOVERIES = {"rollback-data": [SUCCESS], "failed-rollback": [SUCCESS, FAILED], "waiting-canary": [RUNNING]}
 
 
 @asynccontextmanager
@@ -101,14 +114,16 @@ async def test_upgrades_of_an_earlier_release_continue(commit: str, fast_home: P
             await asyncio.gather(*(_finished(service, name) for name in STRATEGIES))
 
 
-def test_the_home_with_paths_has_its_own_schema(fast_home: Path) -> None:
-    unpack("3e474f9c", fast_home)
+@WITH_PATHS
+def test_the_home_with_paths_has_its_own_schema(commit: str, fast_home: Path) -> None:
+    unpack(commit, fast_home)
     with closing(sqlite3.connect(fast_home / "shardlift.db")) as database:
-        assert database.execute("SELECT version_num FROM alembic_version").fetchall() == [("0017",)]
+        assert database.execute("SELECT version_num FROM alembic_version").fetchall() == [(SCHEMAS[commit],)]
 
 
-async def test_all_clusters_tasks_and_paths_are_there(fast_home: Path) -> None:
-    async with opened("3e474f9c", fast_home) as service:
+@WITH_PATHS
+async def test_all_clusters_tasks_and_paths_are_there(commit: str, fast_home: Path) -> None:
+    async with opened(commit, fast_home) as service:
         paths = await service.upgrade_paths.running()
         found = {}
         for cluster in (await service.clusters()).items:
@@ -123,31 +138,36 @@ async def test_all_clusters_tasks_and_paths_are_there(fast_home: Path) -> None:
         "group-1": ([RUNNING], (1, None, False, True)),
         "group-2": ([], (1, WaitKind.QUEUE, False, True)),
         "half-built": ([SUCCESS], None),
-        "half-built-hop": ([SUCCESS], (2, WaitKind.OTHER, True, False)),
+        "half-built-hop": ([SUCCESS], (2, WaitKind.OTHER if commit == "3e474f9c" else None, True, False)),
         "spare-hosts": ([], None),
+        **{name: (tasks, None) for name, tasks in RECOVERIES.items() if commit != "3e474f9c"},
     }
 
 
-async def test_a_path_in_its_second_hop_ends(fast_home: Path) -> None:
-    async with opened("3e474f9c", fast_home) as service, continued(service, "second-hop"):
+@WITH_PATHS
+async def test_a_path_in_its_second_hop_ends(commit: str, fast_home: Path) -> None:
+    async with opened(commit, fast_home) as service, continued(service, "second-hop"):
         await _arrived(service, "second-hop", OS_2)
 
 
-async def test_a_failed_hop_goes_on_after_a_retry(fast_home: Path) -> None:
-    async with opened("3e474f9c", fast_home) as service, continued(service, "failed-hop"):
+@WITH_PATHS
+async def test_a_failed_hop_goes_on_after_a_retry(commit: str, fast_home: Path) -> None:
+    async with opened(commit, fast_home) as service, continued(service, "failed-hop"):
         await service.retry((await _path(service, "failed-hop")).task_id or "")
         await _arrived(service, "failed-hop", OS_2)
 
 
-async def test_a_blocked_hop_begins_after_its_remedy(fast_home: Path) -> None:
-    async with opened("3e474f9c", fast_home) as service, continued(service, "blocked-hop"):
+@WITH_PATHS
+async def test_a_blocked_hop_begins_after_its_remedy(commit: str, fast_home: Path) -> None:
+    async with opened(commit, fast_home) as service, continued(service, "blocked-hop"):
         assert "index_compatible" in ((await _path(service, "blocked-hop")).waiting_for or "")
         await service.upgrade_paths.allow_rebuilds(await service.cluster("blocked-hop"))
         await _arrived(service, "blocked-hop", OS_3)
 
 
-async def test_a_group_goes_on_in_its_order_and_with_its_options(fast_home: Path) -> None:
-    async with opened("3e474f9c", fast_home) as service, continued(service, "group-1", "group-2"):
+@WITH_PATHS
+async def test_a_group_goes_on_in_its_order_and_with_its_options(commit: str, fast_home: Path) -> None:
+    async with opened(commit, fast_home) as service, continued(service, "group-1", "group-2"):
         first, second = [await _arrived(service, name, OS_3) for name in ("group-1", "group-2")]
         assert first.ended_at is not None
         assert first.ended_at <= (await service.task(second.task_id or "")).created_at
@@ -159,8 +179,9 @@ async def test_a_group_goes_on_in_its_order_and_with_its_options(fast_home: Path
             ]
 
 
-async def test_a_half_built_index_is_finished(fast_home: Path) -> None:
-    async with opened("3e474f9c", fast_home) as service:
+@WITH_PATHS
+async def test_a_half_built_index_is_finished(commit: str, fast_home: Path) -> None:
+    async with opened(commit, fast_home) as service:
         _, old = await _indices(service, "half-built")
         assert old == (True, DOCUMENTS)
         async with continued(service, "half-built"):
@@ -170,8 +191,9 @@ async def test_a_half_built_index_is_finished(fast_home: Path) -> None:
         assert (plan.rebuilds, plan.findings) == ((), ())
 
 
-async def test_a_path_finishes_its_half_built_index(fast_home: Path) -> None:
-    async with opened("3e474f9c", fast_home) as service:
+@WITH_PATHS
+async def test_a_path_finishes_its_half_built_index(commit: str, fast_home: Path) -> None:
+    async with opened(commit, fast_home) as service:
         _, old = await _indices(service, "half-built-hop")
         assert old == (True, DOCUMENTS)
         async with continued(service, "half-built-hop"):
@@ -179,11 +201,59 @@ async def test_a_path_finishes_its_half_built_index(fast_home: Path) -> None:
         assert await _indices(service, "half-built-hop") == [(False, DOCUMENTS)]
 
 
-async def test_spare_hosts_can_take_a_node_and_be_removed(fast_home: Path) -> None:
-    async with opened("3e474f9c", fast_home) as service:
+@WITH_PATHS
+async def test_spare_hosts_can_take_a_node_and_be_removed(commit: str, fast_home: Path) -> None:
+    async with opened(commit, fast_home) as service:
         cluster = await service.cluster("spare-hosts")
         assert service.spare_hosts.of(cluster) == {"spare-1.invalid": "z1", "spare-2.invalid": "z2"}
         host = NewHost("spare-1.invalid", cluster.node("data-0").address, "198.18.0.1")
         moved = service.backend.relocated(cluster, "data-0", host.address, host)
         assert service.spare_hosts.of(moved) == {"spare-2.invalid": "z2"}
         assert await service.spare_hosts.remove(cluster, "spare-2.invalid") == {"spare-1.invalid": "z1"}
+
+
+async def _get_latest_task(service: Service, name: str) -> Task:
+    return (await service.tasks((await service.cluster(name)).id)).items[0]
+
+
+async def _assert_recovered(service: Service, name: str, tasks: list[TaskStatus]) -> None:
+    """Wait until no task is running. The cluster must then be on its old version, with no leftover settings."""
+    mark = None
+    while RUNNING in (found := await _tasks(service, name)):
+        mark = await service.store.database.wait_change(mark, 1)
+    assert found == tasks, (await _get_latest_task(service, name)).fail_message
+    await _runs(service, name, OS_2)
+    async with service.backend.engine(await service.cluster(name)) as engine:
+        settings = (await engine.observe()).settings
+    assert {*settings.persistent, *settings.transient}.isdisjoint({ALLOCATION_ENABLE, EXCLUDE_NAME})
+
+
+async def test_rollback_data_can_be_restored(fast_home: Path) -> None:
+    async with opened("1f3a1b29", fast_home) as service, continued(service, "rollback-data"):
+        await service.way_back.rollback(await _get_latest_task(service, "rollback-data"))
+        await _assert_recovered(service, "rollback-data", [SUCCESS, SUCCESS])
+
+
+async def test_rollback_data_can_be_finalized(fast_home: Path) -> None:
+    async with opened("1f3a1b29", fast_home) as service:
+        assert (await service.cluster("rollback-data")).kept is not None
+        await service.way_back.finalize(await _get_latest_task(service, "rollback-data"))
+        assert (await service.cluster("rollback-data")).kept is None
+
+
+async def test_a_failed_rollback_succeeds_after_a_retry(fast_home: Path) -> None:
+    async with opened("1f3a1b29", fast_home) as service, continued(service, "failed-rollback"):
+        await service.retry((await _get_latest_task(service, "failed-rollback")).id)
+        await _assert_recovered(service, "failed-rollback", [SUCCESS, SUCCESS])
+
+
+async def test_a_waiting_canary_can_be_approved(fast_home: Path) -> None:
+    async with opened("1f3a1b29", fast_home) as service, continued(service, "waiting-canary"):
+        await service.approve((await _get_latest_task(service, "waiting-canary")).id)
+        await _finished(service, "waiting-canary")
+
+
+async def test_a_waiting_canary_can_be_rejected(fast_home: Path) -> None:
+    async with opened("1f3a1b29", fast_home) as service, continued(service, "waiting-canary"):
+        await service.reject((await _get_latest_task(service, "waiting-canary")).id)
+        await _assert_recovered(service, "waiting-canary", [FAILED, SUCCESS])

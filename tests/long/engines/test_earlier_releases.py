@@ -63,6 +63,7 @@ async def fill(home: Path, urls: list[str]) -> None:
         ("55dc6a5", "drain", SubStep.NODE_REPLACEMENT),
         ("5a164b9", "in_place", SubStep.CONFIGURATION_RESTORATION),
         ("5a164b9", "surge", SubStep.NODE_SHUTDOWN),
+        ("1f3a1b29", "drain", SubStep.NODE_SHUTDOWN),
     ],
 )
 async def test_real_nodes_of_an_earlier_release_continue(commit: str, strategy: str, last: SubStep) -> None:
