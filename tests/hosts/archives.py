@@ -24,6 +24,7 @@ from tests.hosts.packages import ELASTICSEARCH_PLUGIN as PLUGIN
 from tests.hosts.rack import Rack, address
 
 VERSION, TARGET = "8.19.0", "9.2.4"
+_ARCHIVE, TARGET_ARCHIVE = (packages.archive_name("elasticsearch", version) for version in (VERSION, TARGET))
 _SETTINGS = {
     "cluster.name": "books",
     "discovery.seed_hosts": [address(name) for name in HOSTS],
@@ -66,7 +67,7 @@ _IN_PACKAGE = _PLUGIN.replace("HOME", "/usr/share/elasticsearch")
 _INSTALL = f"""
 set -e
 sudo useradd --system --user-group --no-create-home --shell /usr/sbin/nologin elasticsearch
-sudo tar -xf /srv/share/archives/elasticsearch-{VERSION}.tar -C /opt --no-same-owner
+sudo tar -xzf /srv/share/archives/{_ARCHIVE} -C /opt --no-same-owner
 sudo ln -s elasticsearch-{VERSION} /opt/elasticsearch
 {_PLUGIN.replace("HOME", "/opt/elasticsearch")}
 sudo install -d -o elasticsearch -g elasticsearch -m 750 /var/lib/elasticsearch /var/log/elasticsearch \\
@@ -82,11 +83,11 @@ _INSTALL_INSIDE = f"""
 set -e
 home=/opt/elasticsearch-{VERSION}
 sudo useradd --system --user-group --no-create-home --shell /usr/sbin/nologin elasticsearch
-sudo tar -xf /srv/share/archives/elasticsearch-{VERSION}.tar -C /opt --no-same-owner
+sudo tar -xzf /srv/share/archives/{_ARCHIVE} -C /opt --no-same-owner
 {_PLUGIN.replace("HOME", "$home")}
 sudo tar -x -C $home/config
 sudo sed -i '/^path\\./d' $home/config/elasticsearch.yml
-sudo sed "s,ES_PATH_CONF=[^ ]*,,; s,/opt/elasticsearch/,$home/,; /^WorkingDirectory/d" \
+sudo sed "/^Environment=/d; s,/opt/elasticsearch/,$home/,; /^WorkingDirectory/d" \
     $home/config/elasticsearch.service | sudo tee /etc/systemd/system/elasticsearch.service
 sudo rm $home/config/elasticsearch.service
 sudo ln -s $home/config /etc/elasticsearch # only for the tests, which look for it there

@@ -204,7 +204,9 @@ def make(books: Books, install: Install) -> None:
         subprocess.run(["mv", rack.home / name / "disk", folder / name], check=True)
 
 
-def install(rack: Rack, name: str, certs: Path, java: str, *, more: Mapping[str, object] | None = None) -> None:
+def install(
+    rack: Rack, name: str, certs: Path, java: str, *, more: Mapping[str, object] | None = None, script: str = _INSTALL
+) -> None:
     """Install the package on a host, with its configuration and `more` settings, and start the node."""
     with tempfile.TemporaryDirectory() as temporary:
         config = Path(temporary)
@@ -219,7 +221,7 @@ def install(rack: Rack, name: str, certs: Path, java: str, *, more: Mapping[str,
         for file, content in security().items():
             (config / "opensearch-security" / file).write_text(json.dumps(content))
         archive = subprocess.run(["tar", "c", "-C", config, "."], stdout=subprocess.PIPE, check=True)
-        rack.run(name, _INSTALL, archive.stdout)
+        rack.run(name, script, archive.stdout)
 
 
 def security() -> dict[str, dict[str, object]]:

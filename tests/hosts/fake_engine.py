@@ -3,7 +3,7 @@
 It opens the ports of a node, and answers Shardlift's requests as a node of one cluster. The nodes find each other over
 the hosts' network: the majority elects a master, and the master answers for all. A node has no documents.
 
-It runs on the hosts, so it imports nothing but Python's own modules.
+It runs on the hosts, so it imports only the standard library and `fake_disk.py`.
 """
 
 from __future__ import annotations
@@ -23,8 +23,11 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
+from tests.hosts.fake_disk import DataPaths
+
 Json = dict[str, Any]
 
+FAILING_VERSION = Path("/etc/fake-engine-fails")  # the version in this file does not start, except in a rehearsal
 _LOOK_S = 0.2
 _SILENT_S = 5.0  # a node that says nothing for so long has left
 _JAVA = "21.0.8"
@@ -33,37 +36,67 @@ _GIB = 2**30
 _NO_MASTER = 503, {"error": {"type": "cluster_manager_not_discovered_exception", "reason": None}, "status": 503}
 
 
-def configuration(words: list[str]) -> Json:
-    """Return the settings: one on each line of the file, as JSON or plain text. `-E` on the command line wins."""
+def configuration(words: list[str], home: Path) -> Json:
+    """Return the settings: flat keys with JSON, plain text or a block list. `-E` on the command line wins."""
     folder = Path(os.environ["OPENSEARCH_PATH_CONF"])
-    lines = (folder / "opensearch.yml").read_text().splitlines()
+    lines = re.sub(r"(?m)(^| )#.*", "", (folder / "opensearch.yml").read_text()).splitlines()
     lines += [word[2:].replace("=", ":", 1) for word in words if word.startswith("-E")]
-    found: Json = {"path.data": "/var/lib/opensearch", "path.logs": "/var/log/opensearch", "network.host": "127.0.0.1"}
+    found: Json = {"path.logs": str(home / "logs"), "network.host": "127.0.0.1"}
+    key = ""
     for line in lines:
-        key, colon, value = line.partition(":")
-        if colon and re.fullmatch(r"[a-z_.]+", key):
-            try:
-                found[key] = json.loads(value)
-            except ValueError:
-                found[key] = value.strip()
+        if setting := re.fullmatch(r"([a-z_.]+):(.*)", line):
+            key = setting[1]
+            found[key] = _parse_value(setting[2])
+        elif item := re.fullmatch(r" *- (.*)", line):
+            found[key] = [*found[key], _parse_value(item[1])]
+    if isinstance(found.get("path.data"), str):
+        found["path.data"] = found["path.data"].split(",")
     return found
+
+
+def _parse_value(text: str) -> Any:
+    variables = {"HOSTNAME": os.uname().nodename, **os.environ}
+    try:
+        text = re.sub(r"\$\{(\w+)\}", lambda found: variables[found[1]], text)
+        return json.loads(text)
+    except KeyError as error:
+        raise SystemExit(f"java.lang.IllegalArgumentException: Could not resolve placeholder {error}") from None
+    except ValueError:
+        return text.strip().strip("'")
+
+
+def _check_startup(settings: Json, home: Path, version: str) -> None:
+    """Exit for the reasons that stop an engine before it opens its data paths."""
+    for name, major in _REMOVED.items():
+        if name in settings and int(version.partition(".")[0]) >= major:
+            raise SystemExit(f"java.lang.IllegalArgumentException: unknown setting [{name}]")
+    for file in home.glob("plugins/*/plugin-descriptor.properties"):
+        built = re.search("(?m)^opensearch.version=(.*)", file.read_text())
+        if built and built[1] != version:
+            raise SystemExit(f"java.lang.IllegalArgumentException: Plugin [{file.parent.name}] needs {built[1]}")
+    demo = list(Path(os.environ["OPENSEARCH_PATH_CONF"]).rglob("kirk*.pem"))
+    if demo and not settings.get("plugins.security.allow_unsafe_democertificates"):
+        raise SystemExit("java.lang.RuntimeException: Demo certificates found")
+    fails = FAILING_VERSION.exists() and FAILING_VERSION.read_text().strip() == version
+    if fails and settings.get("cluster.name") != "rehearsal":
+        raise SystemExit("java.lang.IllegalStateException: injected startup failure")
 
 
 class Node:
     """`own` is what this node says about itself. `state` is what all nodes have in common, as this node knows it."""
 
-    def __init__(self, settings: Json, home: Path) -> None:
+    def __init__(self, settings: Json, home: Path, build_type: str) -> None:
         (jar,) = (home / "lib").glob("opensearch-[0-9]*.jar")
         self.jar = jar.open("rb")  # the host agent recognizes an engine by it
         version = jar.stem.partition("-")[2]
-        for name, major in _REMOVED.items():
-            if name in settings and int(version.partition(".")[0]) >= major:
-                raise SystemExit(f"java.lang.IllegalArgumentException: unknown setting [{name}]")
+        _check_startup(settings, home, version)
         self.settings, self.address = settings, str(settings["network.host"])
-        self.file = Path(settings["path.data"]) / "state.json"
-        kept = json.loads(self.file.read_text()) if self.file.exists() else {}
+        self.paths = [str(home / path) for path in settings.get("path.data", ["data"])]
+        self.disk = DataPaths(self.paths, version)
         self.own: Json = {
-            "id": kept.get("id", uuid.uuid4().hex[:22]),
+            "id": self.disk.node_id,
+            "build_type": build_type,
+            "data_paths": self.paths,
             "name": settings.get("node.name", os.uname().nodename),
             "ephemeral_id": uuid.uuid4().hex[:22],
             "address": self.address,
@@ -74,7 +107,8 @@ class Node:
             "attributes": {key[10:]: value for key, value in settings.items() if key.startswith("node.attr.")},
             "settings": settings | {"path.home": str(home)},
         }
-        self.state: Json = kept.get("state") or {"term": 0, "edition": 0, "settings": {}, "excluded": [], "indices": {}}
+        empty = {"uuid": None, "term": 0, "edition": 0, "settings": {}, "excluded": [], "indices": {}}
+        self.state: Json = self.disk.loaded_state or empty
         self.master: str | None = None  # the name of the master that this node follows
         self.lock = threading.RLock()
         self.alive: dict[str, Json] = {}
@@ -117,8 +151,48 @@ class Node:
                 if self.master != before:
                     log(f"the master is {self.master}")
                 if self.master == self.own["name"] and before != self.master:
-                    self.change(term=self.state["term"] + 1)
+                    self.change(term=self.state["term"] + 1, uuid=self.state["uuid"] or uuid.uuid4().hex[:22])
+                if self.master == self.own["name"]:
+                    self._drain_excluded()
+                if self.master is not None:
+                    self._open_shards()
             time.sleep(_LOOK_S)
+
+    def allocatable(self) -> list[str]:
+        """Return the names of the nodes that may receive shards."""
+        return [one["name"] for one in self.members() if one["name"] not in self._allocation_exclusions()]
+
+    def _allocation_exclusions(self) -> list[str]:
+        return str(self.state["settings"].get("cluster.routing.allocation.exclude._name", "")).split(",")
+
+    def _drain_excluded(self) -> None:
+        for index in self.state["indices"]:
+            for source in self._allocation_exclusions():
+                for target in self.allocatable():
+                    if self.can_move(index, source, target):
+                        self.move(index, source, target)
+
+    def can_move(self, index: str, source: str, target: str) -> bool:
+        holders = self.state["indices"][index]["nodes"]
+        return source in holders and target not in holders and target in self.allocatable()
+
+    def move(self, index: str, source: str, target: str) -> None:
+        with self.lock:
+            table = self.state["indices"][index]
+            holders = [target if name == source else name for name in table["nodes"]]
+            self.change(indices=self.state["indices"] | {index: table | {"nodes": holders}})
+
+    def _open_shards(self) -> None:
+        tables = self.state["indices"].values()
+        self.disk.assign_shards({table["uuid"] for table in tables if self.own["name"] in table["nodes"]})
+
+    def wait_for_publication(self) -> None:
+        """Wait until all reachable nodes have stored the current state, so that it survives this node."""
+        with self.lock:
+            age, end = _age(self.state), time.monotonic() + _SILENT_S / 2
+            self._open_shards()
+        while any(_age(one["state"]) < age for one in list(self.alive.values())) and time.monotonic() < end:
+            time.sleep(_LOOK_S / 4)
 
     def _choose(self) -> str | None:
         others = list(self.alive.values())
@@ -133,6 +207,9 @@ class Node:
         able = [one for one in every if one["own"]["name"] not in excluded]
         leading = [one for one in able if one["master"] == one["own"]["name"]]
         chosen = min(leading or able, key=lambda one: ([-part for part in _age(one["state"])], one["own"]["name"]))
+        if _age(chosen["state"]) == _age(self.state) and chosen["state"] != self.state:  # two won the first election
+            self.state = chosen["state"]
+            self._save()
         return str(chosen["own"]["name"])
 
     def change(self, **parts: Any) -> None:
@@ -141,9 +218,7 @@ class Node:
             self._save()
 
     def _save(self) -> None:
-        new = self.file.with_suffix(".new")
-        new.write_text(json.dumps({"id": self.own["id"], "state": self.state}))
-        new.replace(self.file)
+        self.disk.save_state(self.state)
 
     def members(self) -> list[Json]:
         """Return all nodes that are there, this one first."""
@@ -197,6 +272,7 @@ class Master:
             "POST /_cluster/voting_config_exclusions": lambda: self._exclude([params["node_names"]]),
             "DELETE /_cluster/voting_config_exclusions": lambda: self._exclude([]),
             "GET /_nodes": lambda: self._nodes(path, flat="flat_settings" in params),
+            "POST /_cluster/reroute": lambda: self._reroute(body or {}, dry_run="dry_run" in params),
             "GET /_tasks": lambda: {"tasks": []},
             "GET /_dangling": lambda: {"_nodes": {"failed": 0}, "dangling_indices": []},
             "GET /_snapshot/_status": lambda: {"snapshots": []},
@@ -220,6 +296,17 @@ class Master:
         self.node.change(settings={key: value for key, value in settings.items() if value is not None})
         return {"acknowledged": True}
 
+    def _reroute(self, body: Json, *, dry_run: bool) -> Json:
+        explanations = []
+        for move in (command["move"] for command in body.get("commands", [])):
+            route = move["index"], move["from_node"], move["to_node"]
+            allowed = self.node.can_move(*route)
+            if allowed and not dry_run:
+                self.node.move(*route)
+            decision = {"decider": "filter", "decision": "YES" if allowed else "NO", "explanation": "by node name"}
+            explanations.append({"command": "move", "parameters": move, "decisions": [decision]})
+        return {"acknowledged": True, "explanations": explanations}
+
     def _exclude(self, names: list[str]) -> Json:
         self.node.change(excluded=names)
         return {}
@@ -229,7 +316,7 @@ class Master:
         if method == "HEAD":
             return (200 if name in indices else 404), {}
         replicas = int(body.get("settings", {}).get("number_of_replicas", 1))
-        nodes = [one["name"] for one in self.node.members()][: replicas + 1]
+        nodes = self.node.allocatable()[: replicas + 1]
         self.node.change(indices=indices | {name: {"uuid": uuid.uuid4().hex[:22], "nodes": nodes}})
         return 200, {"acknowledged": True}
 
@@ -270,7 +357,7 @@ class Master:
             health = self._health()
             colours = ("green", "yellow", "red")
             good = colours.index(health["status"]) <= colours.index(params.get("wait_for_status", "red"))
-            if good and health["number_of_nodes"] >= int(params.get("wait_for_nodes", 0)):
+            if good and health["number_of_nodes"] >= int(params.get("wait_for_nodes", "0").removeprefix(">=")):
                 return health
             if time.monotonic() > end:
                 return health | {"timed_out": True}
@@ -283,6 +370,8 @@ class Master:
             tables.setdefault(copy["index"], {"shards": {"0": []}})["shards"]["0"].append(copy)
         return {
             "cluster_name": self.node.settings.get("cluster.name"),
+            "cluster_uuid": state["uuid"],
+            "blocks": {},
             "master_node": self.node.own["id"],
             "nodes": {
                 one["id"]: {
@@ -295,6 +384,7 @@ class Master:
             },
             "routing_table": {"indices": tables},
             "metadata": {
+                "cluster_uuid": state["uuid"],
                 "cluster_coordination": {
                     "last_committed_config": [one["id"] for one in members if one["name"] not in state["excluded"]],
                     "voting_config_exclusions": [{"node_name": name} for name in state["excluded"]],
@@ -316,6 +406,7 @@ class Master:
 
     def _nodes(self, path: str, *, flat: bool) -> Json:
         members, word = self.node.members(), path.split("/")[2] if path.count("/") > 1 else "_all"
+        word = self.node.own["name"] if word == "_master" else word
         chosen = [one for one in members if word in {one["name"], one["id"]}]
         if not chosen and re.fullmatch(r"h\d", word):  # a node that has left
             return {"nodes": {}}
@@ -332,7 +423,7 @@ def _described(one: Json, *, flat: bool) -> Json:
     return {
         "name": one["name"],
         "version": one["version"],
-        "build_type": "deb",
+        "build_type": one["build_type"],
         "roles": ["cluster_manager", "data", "ingest"],
         "attributes": one["attributes"],
         "plugins": one["plugins"],
@@ -348,7 +439,10 @@ def _described(one: Json, *, flat: bool) -> Json:
         "process": {"cpu": {"percent": 1}},
         "http": {"publish_address": f"{one['address']}:9200"},
         "settings": one["settings"] if flat else {"path": paths},
-        "fs": {"total": {"total_in_bytes": 100 * _GIB, "available_in_bytes": 80 * _GIB}},
+        "fs": {
+            "total": {"total_in_bytes": 100 * _GIB, "available_in_bytes": 80 * _GIB},
+            "data": [{"path": f"{path}/nodes/0"} for path in one["data_paths"]],
+        },
         "thread_pool": {pool: {"queue": 0, "rejected": 0} for pool in ("search", "write")},
         "indices": {"shards": {}},
     }
@@ -381,7 +475,10 @@ class Handler(BaseHTTPRequestHandler):
     def ask_master(self, body: bytes) -> tuple[int, Any]:
         parts = urlsplit(self.path)
         params = {key: values[0] for key, values in parse_qs(parts.query).items()}
-        return Master(self.node).answer(self.command, parts.path, params, json.loads(body) if body else None)
+        response = Master(self.node).answer(self.command, parts.path, params, json.loads(body) if body else None)
+        if self.command not in {"GET", "HEAD"}:
+            self.node.wait_for_publication()
+        return response
 
     def log_message(self, *_: object) -> None:
         """Keep the log short."""
@@ -413,6 +510,11 @@ class Rest(Handler):
             }
         if self.path.startswith("/_nodes/_local"):
             return 200, {"nodes": {own["id"]: _described(own, flat=False)}}
+        if self.path.startswith("/_cluster/state/master_node?local=true"):
+            return 200, {"cluster_uuid": self.node.state["uuid"] or "_na_"}
+        return self._forward(body)
+
+    def _forward(self, body: bytes) -> tuple[int, Any]:
         master = self.node.master_address()
         if master == self.node.address:
             return self.ask_master(body)
@@ -454,10 +556,11 @@ def main(words: list[str]) -> None:
     if "-version" in words:
         print(f'openjdk version "{_JAVA}"', file=sys.stderr)
         return
-    home = Path(next(word for word in words if word.startswith("-Dopensearch.path.home=")).partition("=")[2])
-    settings, folder = configuration(words), Path(os.environ["OPENSEARCH_PATH_CONF"])
+    properties = dict(word[2:].split("=", 1) for word in words if word.startswith("-Dopensearch."))
+    home = Path(properties["opensearch.path.home"])
+    settings, folder = configuration(words, home), Path(os.environ["OPENSEARCH_PATH_CONF"])
     create_keystore(folder)
-    node = Handler.node = Node(settings, home)
+    node = Handler.node = Node(settings, home, properties["opensearch.distribution.type"])
     servers = [Server((node.address, 9300), Transport), Server((node.address, 9200), Rest)]
     if settings.get("plugins.security.ssl.http.enabled"):
         files = [folder / settings[f"plugins.security.ssl.http.{name}_filepath"] for name in ("pemcert", "pemkey")]

@@ -11,8 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.hosts.books import HOSTS, Books, clear_spare, create, install, open_books
-from tests.hosts.packages import fakes, prepare_all
+from tests.hosts.books import HOSTS, Books, open_books
+from tests.hosts.fake_cluster import create_fake_cluster
+from tests.hosts.packages import prepare_all
 from tests.hosts.rack import Rack, own_rack, temporary_rack
 from tests.hosts.shop import patch_release
 from tests.hosts.small import open_small_books
@@ -68,19 +69,4 @@ def fake_books(rack: Rack, tmp_path: Path) -> Books:
 
     Everything else is real: packages, units, users, certificates and the network.
     """
-    return make_fake_books(rack, tmp_path)
-
-
-def make_fake_books(rack: Rack, folder: Path) -> Books:
-    clear_spare(rack)
-    source = f"sudo sed -i s,/repo,/{fakes().name}, /etc/apt/sources.list.d/local.list"
-    for name in HOSTS:
-        rack.join(name)
-        rack.renew(name)
-        rack.boot(name, wait=False)
-    for name in HOSTS:
-        rack.wait(name)
-        rack.run(name, source)
-    made = Books(rack, folder)
-    create(made, install)
-    return made
+    return create_fake_cluster(rack, tmp_path)

@@ -22,7 +22,7 @@ from shardlift.model.comparison import Request
 from tests.engine.secured import ADMIN
 from tests.engine.server import probed
 from tests.hosts import shop, zoo
-from tests.hosts.archives import TARGET, open_archive_books
+from tests.hosts.archives import TARGET, TARGET_ARCHIVE, open_archive_books
 from tests.hosts.books import Books
 from tests.hosts.packages import ELASTICSEARCH_PLUGIN
 from tests.hosts.rack import BACKUPS, Rack, address
@@ -274,7 +274,7 @@ def test_a_node_from_an_archive_is_compared_with_its_own_plugin(
     command(
         fast_home, "cluster", "adopt", "books", books.url, "--user", ADMIN[0], "--ca", str(books.ca), "--ssh", "ops@"
     )
-    for file in (f"elasticsearch-{TARGET}.tar", f"{ELASTICSEARCH_PLUGIN}-{TARGET}.zip"):
+    for file in (TARGET_ARCHIVE, f"{ELASTICSEARCH_PLUGIN}-{TARGET}.zip"):
         command(fast_home, "image", "add", str(rack.home / "share/archives" / file))
     found = shop.compare(fast_home, tmp_path, TARGET, "--on", "h2")
     print(*((one["title"], one["new"]) for one in found["differences"]), sep="\n")

@@ -35,7 +35,7 @@ dpkg-deb -b other && sudo dpkg -i other.deb
 _MORE_TRAITS = r"""
 sudo systemctl stop opensearch
 sudo sed -i '/^node.name/d; s,^path.data.*,path.data: /data/search,' /etc/opensearch/opensearch.yml
-sudo mv /var/lib/opensearch/state.json /data/search
+sudo mv /var/lib/opensearch/nodes /data/search
 sudo chown root /etc/opensearch /etc/opensearch/certs && sudo chmod 2750 /etc/opensearch /etc/opensearch/certs
 echo secret | put 600 root:root /etc/opensearch/certs/admin.key
 plugin=/usr/share/opensearch/plugins/large

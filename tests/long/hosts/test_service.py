@@ -13,7 +13,7 @@ import pytest
 
 from tests.engine.secured import LOGIN
 from tests.hosts.books import HOSTS, Books
-from tests.hosts.fixtures import make_fake_books
+from tests.hosts.fake_cluster import create_fake_cluster
 from tests.hosts.rack import PROJECT, Rack, address
 
 HOST = "h1"
@@ -40,7 +40,7 @@ _TASKS = (
 def books(rack: Rack, tmp_path_factory: pytest.TempPathFactory) -> Books:
     """The cluster, with small programs in the place of its engines. Its first host has the service, too."""
     bundle = max((PROJECT / "dist").glob("*.tar"), key=lambda file: file.stat().st_mtime)
-    books = make_fake_books(rack, tmp_path_factory.mktemp("books"))
+    books = create_fake_cluster(rack, tmp_path_factory.mktemp("books"))
     rack.run(HOST, "tar x", bundle.read_bytes())
     rack.run(HOST, "cd shardlift-* && sudo ./install && sudo shardlift service install")
     return books

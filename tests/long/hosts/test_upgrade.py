@@ -9,7 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.hosts.archives import TARGET, VERSION, make_inside_books, make_package_books, open_archive_books
+from tests.hosts.archives import (
+    TARGET,
+    TARGET_ARCHIVE,
+    VERSION,
+    make_inside_books,
+    make_package_books,
+    open_archive_books,
+)
 from tests.hosts.books import HOSTS, Books
 from tests.hosts.packages import ELASTICSEARCH_PLUGIN
 from tests.hosts.rack import Rack
@@ -40,7 +47,7 @@ async def test_elasticsearch_is_upgraded_by_dnf_and_apt(
 async def test_a_cluster_is_upgraded_by_archive(rack: Rack, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its nodes have a plugin that the new archive lacks."""
     books = open_archive_books(rack)
-    files = f"archives/elasticsearch-{TARGET}.tar", f"archives/{ELASTICSEARCH_PLUGIN}-{TARGET}.zip"
+    files = f"archives/{TARGET_ARCHIVE}", f"archives/{ELASTICSEARCH_PLUGIN}-{TARGET}.zip"
     await upgraded(books, f"elasticsearch:{TARGET}", fast_home, monkeypatch, files=files)
     assert rack.run("h1", "readlink /opt/elasticsearch").strip() == f"/opt/elasticsearch-{TARGET}"
     assert plugins_of(books, ELASTICSEARCH_PLUGIN) == [TARGET] * len(HOSTS)
@@ -52,7 +59,7 @@ def test_a_command_without_a_server_outlasts_a_database_that_hangs(
     """While the hosts get their archives, nobody can write to the database for longer than a lease lasts."""
     books = open_archive_books(rack)
     log_in(books, monkeypatch)
-    for file in (f"elasticsearch-{TARGET}.tar", f"{ELASTICSEARCH_PLUGIN}-{TARGET}.zip"):
+    for file in (TARGET_ARCHIVE, f"{ELASTICSEARCH_PLUGIN}-{TARGET}.zip"):
         command(fast_home, "image", "add", str(rack.home / "share/archives" / file))
     adopt(books, fast_home)
     words = ("upgrade", "books", "--to", f"elasticsearch:{TARGET}", "--no-canary", "--no-rehearse", "--watch")
@@ -71,7 +78,7 @@ async def test_an_archive_keeps_configuration_and_data_in_its_folder(
     rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     books = make_inside_books(rack, tmp_path)
-    files = f"archives/elasticsearch-{TARGET}.tar", f"archives/{ELASTICSEARCH_PLUGIN}-{TARGET}.zip"
+    files = f"archives/{TARGET_ARCHIVE}", f"archives/{ELASTICSEARCH_PLUGIN}-{TARGET}.zip"
     await upgraded(books, f"elasticsearch:{TARGET}", fast_home, monkeypatch, files=files)
     assert rack.run("h1", "ls -d /opt/*").split() == [f"/opt/elasticsearch-{VERSION}"]
     assert plugins_of(books, ELASTICSEARCH_PLUGIN) == [TARGET] * len(HOSTS)
