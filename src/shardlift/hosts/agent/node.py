@@ -17,6 +17,7 @@ from typing import Self
 from shardlift.errors import DriverError
 from shardlift.hosts.protocol import Backup, Completed, Host, HostUnreachableError, ProcessSeen
 from shardlift.model import PluginSeen
+from shardlift.releases.data_entries import DATA_ENTRIES
 
 CAUSE, _REMEDY = "shardlift-host: ", "remedy: "
 _NO_FILE = 3
@@ -57,7 +58,8 @@ class UnitProcess:
 @cache
 def joined(*parts: str) -> bytes:
     """Return the program that consists of these files of `shell/`."""
-    return b"\n".join((resources.files(__package__) / "shell" / f"{part}.sh").read_bytes() for part in parts)
+    text = b"\n".join((resources.files(__package__) / "shell" / f"{part}.sh").read_bytes() for part in parts)
+    return text.replace(b"@DATA_ENTRIES@", " ".join(DATA_ENTRIES).encode())
 
 
 class NodeAgent(ABC):

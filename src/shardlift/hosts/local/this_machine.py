@@ -14,6 +14,7 @@ from shardlift.hosts.agent.node import NodeAgent, joined
 from shardlift.hosts.protocol import Completed
 
 T = TypeVar("T")
+PARTS = ("files", "data_entries", "kept", "folder")
 
 
 async def in_thread(work: Callable[[], T], subject: str = "this machine") -> T:
@@ -67,5 +68,5 @@ class FolderAgent(NodeAgent):
 
     async def _run(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> Completed:
         # The engine's user can read the environment of what runs in its name, and ours may have secrets.
-        agent = ("/usr/bin/env", "-i", "/bin/sh", "-c", joined("files", "kept", "folder").decode(), "shardlift-host")
+        agent = ("/usr/bin/env", "-i", "/bin/sh", "-c", joined(*PARTS).decode(), "shardlift-host")
         return await self.host.run([*agent, *words], stdin=stdin, timeout_s=timeout_s)

@@ -13,9 +13,7 @@
 #     next/             a tree that is not whole yet, or waits for its place
 #     newer.*/          the data that a return has found
 
-# All that engines know of their cluster and its shards. Other names stay as they are: heap dumps, logs, repositories.
-DATA_NAMES='nodes _state indices node.lock snapshot_cache'
-FOR_DATA="for name in $DATA_NAMES; do"
+FOR_DATA="for name in $DATA_ENTRIES; do"
 PRESENT=$FOR_DATA' ! test -e $name && ! test -L $name || set -- "$@" $name; done'
 CACHE=shared_snapshot_cache # it can fill its disk, and an engine forgets its content at each start
 # Lucene never changes such a file. Engines rewrite others in place, such as translog.ckp.
@@ -88,6 +86,7 @@ ln $probe $probe.link 2>/dev/null || echo unlinked
 rm -f $probe $probe.link'
 
 need_fit() { # the data folder: a tree there would have all of it
+    require_no_mount_in_entries "$data"
     found=$(within "$data" sh -c "$UNFIT" 2>&1 </dev/null) || cannot "keep the data of $data" "$found" "$data"
     case $found in
     '') ;;
@@ -179,7 +178,7 @@ keep_tree() {
     } 2>&1) || cannot "keep the data of $data" "$output" "$data"
 }
 
-remove_tree() { as_engine rm -rf -- "$data/$trees"; }
+remove_tree() { require_no_mount "$data/$trees" && as_engine rm -rf -- "$data/$trees"; }
 
 remove_trees() { test ! -e "$keeping/folders" || each_folder "$keeping/folders" remove_tree; }
 
@@ -258,6 +257,7 @@ return_to_kept() { # ATTEMPT
 remove_next() { as_engine rm -rf -- "$data/$trees/next"; }
 
 prepare_tree() {
+    require_no_mount_in_entries "$data"
     need_unlocked
     output=$(next_tree "$data/$trees/tree" "$keeping/data/$place.listing" 2>&1) ||
         cannot "bring back the data of $data" "$output" "$data"
@@ -266,7 +266,7 @@ prepare_tree() {
 SWAP='newer=$(mktemp -d "$1/newer.XXXXXX") || exit
 '$FOR_DATA' ! test -e $name && ! test -L $name || mv -T $name "$newer/$name" || exit; done
 '$FOR_DATA' ! test -e "$1/next/$name" || mv -T "$1/next/$name" $name || exit; done
-rm -f '$CACHE' "$newer/nodes/0/'$CACHE'" && sync -f .'
+rm -f "$newer/'$CACHE'" "$newer/nodes/0/'$CACHE'" && sync -f .'
 
 place_tree() {
     output=$(within "$data" sh -c "$SWAP" sh "$trees" 2>&1) && listing "$data" | cmp -s - "$keeping/data/$place.listing" ||

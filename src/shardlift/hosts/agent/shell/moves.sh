@@ -217,15 +217,16 @@ empty() { # The service user does this in its own folders. A data folder is ofte
     need_backup
     test ! -e "$task/$unit/emptied" || return 0
     need_stopped
-    for folder in $(data_folders); do
-        as_engine sh -c 'cd "$1" && mkdir -p "$2" &&
-            find . -mindepth 1 -maxdepth 1 ! -name "$2" ! -name lost+found ! -name "shardlift-kept-*" -exec mv -t "$2" {} +' sh "$folder" ".old-$key" ||
-            fail "the data in $folder cannot be put aside" "check the rights there"
-    done
+    for folder in $(data_folders); do move_data_entries "$folder" ".old-$key"; done
     : >"$task/$unit/emptied"
 }
 
 discard() {
     describe
-    for folder in $(data_folders); do as_engine rm -rf -- "$folder/.old-$key"; done
+    for folder in $(data_folders); do
+        as_engine test -d "$folder/.old-$key" || continue
+        move_back_entries "$folder/.old-$key" "$folder" "$DATA_ENTRIES"
+        delete_data_entries "$folder/.old-$key"
+        as_engine rmdir -- "$folder/.old-$key"
+    done
 }
