@@ -36,6 +36,7 @@ VERBS = {
     "installing": [KEY],
     "tidy": [KEY],
     "backup": [KEY, UNIT],
+    "data-paths": [KEY, UNIT],
     "revert": [KEY, UNIT],
     "revertible": [KEY, UNIT],
     "finish": [KEY, UNIT],

@@ -42,8 +42,9 @@ def mount(host, path):
     host.write("mounts", f"812 29 254:0 /srv/backups {escaped} rw,relatime - ext4 /dev/vda rw\n")
 
 
-def empty(host):
-    return host.run(f"{UNIT} empty; discard")
+def empty(host, node_id=NODE_ID):
+    """Empty a node that was already down when the task began."""
+    return host.run(f"{UNIT} printf %s '{node_id}' | confirm_data_paths && empty && discard")
 
 
 def test_other_files_in_the_data_path_stay(host):
@@ -69,3 +70,57 @@ def test_files_that_an_earlier_release_moved_aside_are_moved_back(host):
     host.write("data/java_pid1.hprof", "newer")
     assert empty(host) == ""
     assert files(host) == FOREIGN | {"data/java_pid1.hprof.recovered"}
+
+
+SETTINGS = {
+    "path.data:\n  - @/data/es1 # the SSD at @/data\n": ["data/es1"],
+    'path.data: "@/data disk/es"\n': ["data disk/es"],
+    "path.data: ${DATA_DIR}/es 1\n": ["data/es 1"],
+    "path.data: ${UNSET:@/data1}\n": ["data1"],
+    "  'path.data' : @/data1\r\n  other:\r\n    data: @/data\r\n": ["data1"],
+    "path.data: [\n  @/data1,\n  @/data2\n]\n": ["data1", "data2"],
+    "path:\n  data:\n  - @/data1\n\n  - @/data2\n  logs: @/data\n": ["data1", "data2"],
+    "path: {data: [@/data1, @/data2], repo: [/a, @/data]}\n": ["data1", "data2"],
+    "\ufeffpath: {logs: @/data, data: @/data1}": ["data1"],
+}
+
+
+@pytest.mark.parametrize("settings", SETTINGS)
+def test_the_node_id_proves_the_data_paths_of_a_stopped_node(host, settings):
+    neighbours = add_node(host, "data", "n" * 22) | add_node(host, "data/es2", "m" * 22)
+    host.write("etc/opensearch.yml", settings.replace("@", str(host.folder)))
+    for directory in SETTINGS[settings]:
+        add_node(host, directory)
+    listed = host.run(f"{UNIT} describe; paths data").splitlines()
+    assert listed == [f"{host.folder}/{directory}" for directory in SETTINGS[settings]]
+    assert empty(host) == ""
+    assert files(host) == neighbours
+
+
+def test_the_running_engine_decides_whatever_the_settings_list(host):
+    listed = files(host)
+    add_node(host, "data disk/es")
+    assert host.run(f'{UNIT} exec 8<"$HOST/data disk/es/nodes/0/node.lock"; confirm_data_paths </dev/null') == ""
+    assert host.run(f"{UNIT} empty") == ""
+    rejoined = add_node(host, "data disk/es", "n" * 22)
+    assert host.run(f"{UNIT} empty; discard") == "", "a second call leaves the new data"
+    assert files(host) == listed | rejoined
+
+
+@pytest.mark.parametrize("node_id", ["", "n" * 22])
+def test_without_proof_nothing_moves_until_the_operator_has_emptied_the_node(host, node_id):
+    before = files(host)
+    assert "cannot prove that the data in" in empty(host, node_id)
+    assert "are unknown" in host.run(f"{UNIT} empty")
+    assert files(host) == before
+    host.run("mv $HOST/data/nodes $HOST/elsewhere")
+    assert empty(host, node_id) == ""
+
+
+def test_a_neighbour_that_an_earlier_release_emptied_gets_its_data_back(host):
+    neighbour = add_node(host, "data", "n" * 22)
+    host.run(f"{UNIT} cd $HOST/data; mkdir .old-k1; mv nodes .old-k1; : >$task/$unit/emptied")
+    host.write("etc/opensearch.yml", f"path.data: {host.folder}/data disk/es\n")
+    add_node(host, "data disk/es")
+    assert empty(host) == ""
+    assert files(host) == neighbour

@@ -36,6 +36,7 @@ SYSTEMCTL = """
 test "$1" != start || touch $HOST/started
 test "$1" = show || exit 0
 echo "ActiveState=$(cat $HOST/active)"; echo User=root; echo Group=$(id -gn); echo LoadState=loaded
+echo MainPID=$AGENT
 echo "ExecStart={ path=$HOST/engine/bin/elasticsearch ; }"
 """
 # The agent dies before its nth rename.
@@ -49,6 +50,8 @@ def ask(host: AgentShell, verb: str, *words: str) -> str:
     names = {"keepable": "es.service", "start": "es.service", "tidy": "task"}.get(verb, "task es.service")
     here = "KEPT=$HOST/kept UNITS=$HOST/units UPLOADED=$HOST/uploaded REHEARSAL=$HOST/rehearsal; export AGENT=$$"
     here += '; root_only() { test "$1" = $HOST; }'
+    if verb == "keepable" or words == ("release",):  # the engine is still running
+        here += "; exec 8<$HOST/one/nodes/0/node.lock 9<$HOST/two/nodes/0/node.lock"
     return host.run(f"{here}; id() {{ echo 0; }}; main {verb} {names} {' '.join(words)}")
 
 
@@ -201,6 +204,7 @@ def test_a_running_node_is_neither_kept_nor_returned(host: AgentShell) -> None:
 def test_what_tidies_leaves_the_kept_files(host: AgentShell) -> None:
     keep(host)
     here = "key=other task=$STATE/tasks/other unit=es.service; mkdir -p $task/$unit; : >$task/$unit/config.tar"
+    here += "; echo $HOST/one >$task/$unit/data-paths"
     assert host.run(f"{here}; empty; discard; has_shards $HOST/one && rm -r $task && echo stays") == "stays\n"
     assert not files(host).keys() & {f"one/{name}" for name in DATA}
     assert ask(host, "tidy") == ask(host, "verify") == ""
@@ -212,7 +216,7 @@ def test_what_tidies_leaves_the_kept_files(host: AgentShell) -> None:
         ("printf '#!/bin/sh\\nexit 1' >bin/ln; chmod +x bin/ln", "has no hard links"),
         ("mv one/nodes/0/indices elsewhere; ln -s $HOST/elsewhere one/nodes/0/indices", "nodes/0/indices is a link"),
         ("mkdir disk/nodes/1", "has the data of several nodes"),
-        ("mv disk/nodes elsewhere", "has no data of a node"),
+        ("mv disk/nodes/0/_state elsewhere", "has no data of a node"),
         ("echo 'path.shared_data: /more' >>engine/config/elasticsearch.yml", "outside its data folders"),
     ],
 )

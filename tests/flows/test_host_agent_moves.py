@@ -13,10 +13,11 @@ from tests.support.hosts.agent_shell import AgentShell, agent_shell
 CACHE = "xpack.searchable.snapshot.shared_cache.size"
 DESCRIBED = """
 describe() { home=$HOST/engine conf=$HOST/etc kind='deb opensearch' product=opensearch; }
+describe_folders() { describe; }
 need_stopped() { :; }
 as_engine() { "$@"; }
 key=k1 task=$HOST/task unit=opensearch.service
-mkdir -p "$task/$unit" && touch "$task/$unit/config.tar"
+mkdir -p "$task/$unit" && touch "$task/$unit/config.tar" && echo "$HOST/data" >"$task/$unit/data-paths"
 """
 
 
@@ -90,12 +91,14 @@ def test_an_abort_deletes_no_shard_copy(host: AgentShell) -> None:
     """The node may have taken the only copy of a new index before it failed."""
     for name in ("systemctl", "dpkg"):
         host.program(name, "echo MainPID=0")
-    script = f"""{SPARE} : >"$here/was-empty" && tar -cf "$here/before.tar" -T /dev/null
+    script = f"""{SPARE} echo "$HOST/data" >"$here/was-empty" && tar -cf "$here/before.tar" -T /dev/null
 unsettle >/dev/null; find "$HOST/data" -type f | wc -l"""
     copy = host.write("data/nodes/0/indices/uuid/0/index/segments_2", "")
     assert host.run(script) == "2\n"
     shutil.rmtree(copy.parents[2])
     assert host.run(script) == "0\n"
+    host.write("data/backups/index-0", "a repository that was empty when the node arrived")
+    assert host.run(script) == "1\n"
 
 
 @pytest.mark.parametrize("dnf", ["dnf-3", "dnf5"])

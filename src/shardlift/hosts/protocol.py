@@ -230,6 +230,13 @@ class Driver(Hosts):
         """Leave these lines where a person finds them who wonders why the stopped node does not start."""
         return
 
+    async def confirm_data_paths(self, node: Node, *, key: str, node_id: str) -> None:
+        """Raise DriverError unless the node's data paths are proven and can be emptied. Call it before the stop.
+
+        `node_id`: the engine's id of the node, or empty if unknown. It is the proof if the node is already down.
+        """
+        return
+
     @abstractmethod
     async def stop(self, node: Node, *, timeout_s: float) -> Stopped:
         """Send SIGTERM and wait up to `timeout_s`. If the process still lives, send SIGKILL and wait 10 s more."""

@@ -36,6 +36,7 @@ class ByDriver:
         )
 
     async def stop(self, ctx: StepContext) -> Outcome:
+        await confirm_data_paths(ctx)
         await _leave_note(ctx)
         await ctx.report({"waiting_for": "the engine process to end", STOPPING: True})
         ctx.check_lease()
@@ -77,6 +78,7 @@ class ByDriver:
                 f"The node goes on at {host.name} ({host.address}). Its old host keeps engine and data for now.",
                 {"host": host.name, "address": host.address, "fresh_data": True},
             )
+        await confirm_data_paths(ctx)  # an earlier release may have stopped the node
         changed = await ctx.driver.switch(ctx.node, ctx.image, key=ctx.task_id, fresh_data=ctx.plan.fresh_data)
         engine = f"The node's engine is {ctx.image.reference} ({ctx.image.display_name})"
         if ctx.plan.takes_over:
@@ -155,6 +157,14 @@ class ByDriver:
 
     async def finish(self, ctx: StepContext) -> None:
         await ctx.driver.discard(ctx.node, key=ctx.task_id)
+
+
+async def confirm_data_paths(ctx: StepContext) -> None:
+    """Raise DriverError if the plan empties the node on its host, and the host cannot do that safely."""
+    if ctx.plan.fresh_data and ctx.plan.host is None:
+        node_id = str(ctx.evidence_of(SubStep.SAFETY_CHECK).get("node_id", ""))
+        await ctx.driver.confirm_data_paths(ctx.node, key=ctx.task_id, node_id=node_id)
+        ctx.check_lease()
 
 
 async def _leave_note(ctx: StepContext) -> None:

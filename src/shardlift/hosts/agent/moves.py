@@ -154,6 +154,10 @@ class MoveAgent(NodeAgent):
         """Say whether the node lives on this host from now on."""
         await self._call("enabled", key, unit, "yes" if enabled else "no")
 
+    async def confirm_data_paths(self, key: str, unit: str, node_id: str) -> None:
+        """Prove and store the node's data paths. Raises DriverError without proof, or if they cannot be emptied."""
+        await self._call("data-paths", key, unit, stdin=node_id.encode(), timeout_s=300)
+
     async def empty(self, key: str, unit: str) -> None:
         """Put the data of the stopped node aside, once per key."""
         await self._call("empty", key, unit, timeout_s=300)

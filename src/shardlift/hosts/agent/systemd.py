@@ -27,7 +27,7 @@ _REHEARSED_S = 660.0  # the agent waits 300 s for another one, unpacks a package
 _UPLOAD = """umask 077 && mkdir -p "${1%/*}" && cat >"$1.new" || exit
 test "$(sha256sum <"$1.new" | cut -c 1-64)" = "$2" && mv "$1.new" "$1" || exit 1"""
 _PARTS = """head files arguments unit next_start packages configuration guard installation moves spare settle
-    data_entries kept kept_release metadata rehearsal sandbox main"""
+    configured_paths data_entries data_paths kept kept_release metadata rehearsal sandbox main"""
 _NOTE_LINE_MAX = 2000  # as in shell/guard.sh
 _SECONDS = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
 

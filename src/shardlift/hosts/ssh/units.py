@@ -248,6 +248,9 @@ class Units(AgentKeeper, Revertible):
     async def leave_note(self, node: Node, lines: Sequence[str], *, key: str) -> None:
         await self.agent(node).note(key, self.unit(node), lines)
 
+    async def confirm_data_paths(self, node: Node, *, key: str, node_id: str) -> None:
+        await self.agent(node).confirm_data_paths(key, self.unit(node), node_id)
+
     async def script_and_reboot_done(self, node: Node, *, key: str, script: bool, reboot: bool) -> bool:
         if reboot and not await self.agent(node).rebooted(key, self.unit(node)):
             return False

@@ -275,7 +275,7 @@ discard() { # rm follows no link, whatever the engine's user does meanwhile
 
 # --- what it keeps for its return. Its engine stays among the images, where nothing deletes one.
 
-data_folders() { printf '%s\n' "$node/data"; }
+proven_data_paths() { printf '%s\n' "$node/data"; }
 
 engine_mark() { readlink "$home"; }
 

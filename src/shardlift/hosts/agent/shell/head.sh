@@ -49,6 +49,8 @@
 #     settle KEY UNIT PACKAGE VERSION       install the staged package on a spare host, with the received pieces that
 #                                           standard input names; the engine stays down until `start`
 #     enabled KEY UNIT yes|no               whether the node lives on this host from now on, also after a reboot
+#     data-paths KEY UNIT                   prove and store the node's data paths, and fail if they cannot be emptied.
+#                                           Standard input has the node id, which is the proof if the node is down
 #     empty KEY UNIT, discard KEY UNIT      put the data of the stopped node aside, and delete them later
 #     keepable UNIT                         fail if the node's data cannot be kept; name its package if no source has it
 #     keep KEY UNIT release|data            keep engine and configuration, or the data of the stopped node, until `free`

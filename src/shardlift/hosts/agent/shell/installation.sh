@@ -246,8 +246,8 @@ is_way_back() { # whether this is the version of an archive that the unit ran be
 is_apart() { # whether the unit starts the engine by a link of root, and nothing of the node is in the engine's folder
     real=$(readlink -f -- "$home")
     test -L "$home" && root_only "${home%/*}" || return
-    for folder in "$conf" $(paths data || echo "$real/data"); do
-        case $(readlink -f -- "$folder")/ in "$real"/*) return 1 ;; esac
+    { printf '%s\n' "$conf" && likely_data_paths && paths repo; } | while IFS= read -r folder; do
+        case $(readlink -f -- "$folder")/ in "$real"/*) exit 1 ;; esac
     done
 }
 

@@ -1,5 +1,5 @@
 # --- what the old version needs after an upgrade with a downtime, and the return to it. This part needs GNU's programs.
-# Each kind of node has its own KEPT, data_folders, engine_mark, need_stopped, recall, keep_engine, keep_down and
+# Each kind of node has its own KEPT, proven_data_paths, engine_mark, need_stopped, recall, keep_engine, keep_down and
 # return_engine.
 #
 # Only root can write to KEPT/KEY:
@@ -111,7 +111,7 @@ need_unlocked() { # the data folder: also by an engine that a person has started
 need_keepable() {
     cp --version 2>/dev/null | grep -q GNU && find --version 2>/dev/null | grep -q GNU ||
         fail "this host lacks GNU's cp and find, which keep the data" "rely on a snapshot"
-    data_folders | while IFS= read -r data; do need_fit; done || exit
+    proven_data_paths | while IFS= read -r data; do need_fit; done || exit
 }
 
 # --- keep
@@ -150,10 +150,11 @@ keep_data() {
     lock_kept
     need_stopped
     need_old_engine
+    proven_data_paths | grep -q . || fail "the data paths of the node were not stored before its stop" "retry"
     new=$keeping/data.new
     rm -rf "$keeping/data" "$new" && sync "$keeping" && remove_trees || cannot "replace the kept data" "" "$KEPT"
     trap 'rm -rf "$new"; remove_trees' EXIT
-    output=$({ mkdir "$new" && data_folders >"$new/folders" && durable "$keeping/folders" <"$new/folders"; } 2>&1) ||
+    output=$({ mkdir "$new" && proven_data_paths >"$new/folders" && durable "$keeping/folders" <"$new/folders"; } 2>&1) ||
         cannot "keep the data" "$output" "$KEPT"
     each_folder "$new/folders" keep_tree
     need_stopped

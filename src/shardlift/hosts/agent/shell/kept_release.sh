@@ -25,13 +25,8 @@ present_release() { # set format, package and version
 need_known_data() { # All that the node stores must be in the folders that get a tree.
     ! as_engine grep -qsE '^[^#]*(shared_data|remote_store)' "$conf/$product.yml" ||
         fail "$unit also stores indices outside its data folders: it has path.shared_data or a remote store" "rely on a snapshot"
-    known=$(data_folders | while read -r one; do as_engine readlink -f -- "$one"; done)
-    for pid in $(running_engines | awk -v unit="$unit" '$2 == unit { print $1 }'); do
-        ls -l "/proc/$pid/fd" 2>/dev/null | sed -n 's,/nodes/[0-9]*/node\.lock$,/node.lock,; s,.* -> \(/.*\)/node\.lock$,\1,p'
-    done | while read -r one; do
-        printf '%s\n' "$known" | grep -qxF -- "$one" ||
-            fail "$unit has data in $one, which $conf/$product.yml does not name" "write each data folder into path.data there"
-    done || exit
+    open_data_paths >/dev/null || fail "the data paths of $unit are unknown, because it has no node.lock open" "start the node"
+    for_each_path "$(configured_data_paths)" require_no_linked_entry
     need_keepable
 }
 
@@ -63,6 +58,7 @@ keep_engine() {
     need_known_data
     if test "$format" = archive; then keep_programs; else keep_package; fi
     remember
+    store_open_data_paths
     output=$({
         printf '%s\n' "$user" "$group" "$home" "$conf" "$product" "$format" "$version" >"$task/facts" &&
             as_engine ls -A "$home/plugins" >"$task/plugins" && mkdir "$task/files" &&

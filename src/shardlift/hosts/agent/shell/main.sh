@@ -24,7 +24,7 @@ main() {
     packaged) count $# 4 && valid_unit "$1" && valid_package "$2" "$3" && valid_name "$4" ;;
     rehearse) count $# 4 && valid_unit "$1" && valid_package "$2" "$3" && valid_choice "$4" ;;
     installing | tidy) count $# 1 && valid_key "$1" ;;
-    backup | revert | finish | reboot | rebooted | pack | empty | discard) count $# 2 && valid_key "$1" && valid_unit "$2" ;;
+    backup | revert | finish | reboot | rebooted | pack | data-paths | empty | discard) count $# 2 && valid_key "$1" && valid_unit "$2" ;;
     revertible | verify | untouched | free) count $# 2 && valid_key "$1" && valid_unit "$2" ;;
     keep) count $# 3 && valid_key "$1" && valid_unit "$2" && valid_part "$3" ;;
     return) count $# 3 && valid_key "$1" && valid_unit "$2" && valid_digest "$3" ;;
@@ -47,6 +47,8 @@ main() {
     plugins) describe && plugins ;;
     stop) stop && while_true 2 is_alive "$(show MainPID)" ;;
     kill) kill_engine ;;
+    backup) backup && store_open_data_paths ;;
+    data-paths) confirm_data_paths ;;
     note) note "$3" ;;
     install) install_package ;;
     install-now) install_now ;;

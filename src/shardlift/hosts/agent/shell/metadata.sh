@@ -35,26 +35,22 @@ copy_metadata() { # FOLDER: to the working folder. The node writes meanwhile, so
     return 1
 }
 
+in_data_copy() { place=$((place + 1)) && (cd "$REHEARSAL/data$place" && "$2" "$1"); } # FOLDER COMMAND
+
 in_data_copies() { # COMMAND: run it with each data folder, in the folder that the copy has in its place
-    place=0
-    for folder in $folders; do
-        (cd "$REHEARSAL/data$((place + 1))" && "$1" "$folder") || return
-        place=$((place + 1))
-    done
+    place=0 && for_each_path "$folders" in_data_copy "$1"
 }
 
-make_data_copies() { # empty ones
-    place=0
-    for folder in $folders; do
-        own=$REHEARSAL/data$((place += 1))
-        mkdir -p "$own/logs" && : >"$own/$COPY_MARK" && chown "$user:$group" "$own/logs" "$own" || return
-    done
+make_data_copy() {
+    own=$REHEARSAL/data$((place += 1))
+    mkdir -p "$own/logs" && : >"$own/$COPY_MARK" && chown "$user:$group" "$own/logs" "$own"
 }
 
-bind_data_copies() { # add them to binds
-    place=0
-    for folder in $folders; do binds="$binds $REHEARSAL/data$((place += 1)):$folder"; done
-}
+make_data_copies() { place=0 && for_each_path "$folders" make_data_copy; } # empty ones
+
+bind_data_copy() { binds="$binds $REHEARSAL/data$((place += 1)):\"$1\""; } # FOLDER
+
+bind_data_copies() { place=0 && for_each_path "$folders" bind_data_copy; } # add them to binds
 
 empty_data_copy() { as_engine rm -rf _state nodes indices; }
 

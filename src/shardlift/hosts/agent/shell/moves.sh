@@ -1,4 +1,4 @@
-# --- a node that leaves its host or its data: what it has, and the pieces in which it travels
+# --- a node that leaves its host: what it has, and the pieces in which it travels
 TAB='	'
 PIECE_BYTES=2097152 # of an answer
 # Folders of the system in which a file can be there for the engine alone.
@@ -120,7 +120,7 @@ put_account() {
 
 put_places() { # where the node has its files
     put config "$conf"
-    for one in $(data_folders | sed 's,/*$,,' | plain_paths); do put_place data "$one"; done
+    for one in $(configured_data_paths | sed 's,/*$,,' | plain_paths); do put_place data "$one"; done
     for one in $(other_folders); do put_place other "$one"; done
     for one in $(paths repo | sed 's,/*$,,' | plain_paths); do put_place repo "$one"; done
 }
@@ -203,30 +203,4 @@ pack() { # The answer is what `settle` needs to know.
 packed() { # SHA256 PART
     dd if="$task/$unit/pieces/$1" bs=$PIECE_BYTES skip="$2" count=1 status=none ||
         fail "this host has no piece $1 of $unit" "retry"
-}
-
-# --- a node that gets an empty data folder
-
-data_folders() {
-    data=$(paths data)
-    case $kind in archive*) echo "${data:-$(readlink -f -- "$home")/data}" ;; *) echo "${data:-/var/lib/$product}" ;; esac
-}
-
-empty() { # The service user does this in its own folders. A data folder is often a disk, so the old data stay in it.
-    describe
-    need_backup
-    test ! -e "$task/$unit/emptied" || return 0
-    need_stopped
-    for folder in $(data_folders); do move_data_entries "$folder" ".old-$key"; done
-    : >"$task/$unit/emptied"
-}
-
-discard() {
-    describe
-    for folder in $(data_folders); do
-        as_engine test -d "$folder/.old-$key" || continue
-        move_back_entries "$folder/.old-$key" "$folder" "$DATA_ENTRIES"
-        delete_data_entries "$folder/.old-$key"
-        as_engine rmdir -- "$folder/.old-$key"
-    done
 }

@@ -37,7 +37,7 @@ rehearsal_possible() { # FOLDER: on the disk of its files
 
 rehearse() { # yes|no: whether the copy gets the metadata
     describe
-    folders=$(data_folders) metadata_bytes=0
+    folders=$(likely_data_paths) metadata_bytes=0
     data=$(printf '%s\n' "$folders" | head -n 1)
     mkdir -p "$STATE"
     rehearsal_possible "$STATE"
@@ -133,7 +133,7 @@ copy_configuration() { # as the service user, like dpkg: files that nobody has e
     fi
     test ! -s "$REHEARSAL/replacements.tar" || as_engine tar -xf - <"$REHEARSAL/replacements.tar" || return
     # Or the copy would rotate the running node's GC log.
-    as_engine find . -name '*.options' -exec sed -i "s|file=[^:, ]*/|file=$data/logs/|" {} +
+    as_engine find . -name '*.options' -exec sed -i "s|file=[^:, ]*/|file=/tmp/|" {} +
     as_engine chmod 00700 .
     cd /
 }
@@ -179,9 +179,8 @@ LEFT_OUT='ExecCondition ExecStartPre ExecStart ExecStartPost ExecReload ExecStop
 
 check_rights() { # The copy has folders of its own. So a shell in the very sandbox of the node tries the real ones.
     rights=shardlift-rehearsal-$$-rights.service
-    for folder in $(paths data) $(paths logs) $(paths repo) "$conf"; do
-        case $folder in *[!A-Za-z0-9/_.@-]*) continue ;; esac
-        ! as_engine test -w "$folder" || echo "test -w $folder || echo $folder"
+    { printf '%s\n' "$folders" "$conf"; paths logs; paths repo; } | quotable_paths | while IFS= read -r folder; do
+        ! as_engine test -w "$folder" || echo "test -w '$folder' || echo '$folder'"
     done >"$REHEARSAL/rights"
     {
         # shellcheck disable=SC2086 # several names
@@ -196,7 +195,7 @@ check_rights() { # The copy has folders of its own. So a shell in the very sandb
     missing=$(journalctl --no-pager -o cat -u "$rights" | sed -n 's/.*mount namespacing: \(.*unit-root\)*//p' | head -n 1)
     test -z "$missing" || test -e "$REHEARSAL/new${missing%%: *}" || # the package may bring it
         rehearsed no "systemd cannot start the unit of $package $version: $missing"
-    closed=$(grep -svxF "$conf" "$REHEARSAL/readonly" | sort -u | xargs)
+    closed=$(grep -svxF "$conf" "$REHEARSAL/readonly" | sort -u | sed '/ /s/.*/"&"/' | paste -s -d ' ')
     test -z "$closed" || rehearsed no \
         "its unit lets it only read $closed; run systemctl edit $unit, and add [Service] ReadWritePaths=$closed"
 }
@@ -223,14 +222,14 @@ small_cache() { # print the settings that fit a cache of snapshots to the disk o
     esac
 }
 
+quotable_paths() { grep -xE '[A-Za-z0-9/_.@ -]+'; } # those that quotes protect in a script and in a unit
+
+is_outside_of() { case $2/ in "$(as_engine readlink -m -- "$1")"/*) return 1 ;; esac } # DIRECTORY REAL_PATH
+
 repositories() { # print those that the copy would see: its own folders hide the others
-    for repository in $(paths repo); do
-        case $repository in *[!A-Za-z0-9/_.@-]*) continue ;; esac
+    paths repo | quotable_paths | while IFS= read -r repository; do
         real=$(as_engine readlink -m -- "$repository")
-        for folder in $folders /tmp /var/tmp /dev/shm; do
-            case $real/ in "$(as_engine readlink -m -- "$folder")"/*) continue 2 ;; esac
-        done
-        echo "$repository"
+        ! for_each_path "$(printf '%s\n' "$folders" /tmp /var/tmp /dev/shm)" is_outside_of "$real" || echo "$repository"
     done
 }
 
@@ -240,8 +239,8 @@ check_sandbox() { # print the commands for that
     refuse() { echo "no sandbox: \$1" && echo "node ended with 1" && sleep 60; exit 1; }
     case \$(readlink /proc/self/ns/net) in '' | '$(cat "$REHEARSAL/outside")') refuse "a network of its own" ;; esac
 END
-    for folder in $folders; do echo "    test -e $folder/$COPY_MARK || refuse 'a folder in the place of $folder'"; done
-    for folder in $(repositories); do echo "    test ! -w $folder || refuse 'a read-only view of $folder'"; done
+    printf '%s\n' "$folders" | sed "s,.*,    test -e '&/$COPY_MARK' || refuse 'a folder in the place of &',"
+    repositories | sed "s,.*,    test ! -w '&' || refuse 'a read-only view of &',"
 }
 
 small_java() { # print the command for it. The copy needs less time if it neither touches its whole heap nor optimizes its code.
@@ -257,7 +256,7 @@ copied_node() { # print the script that the service user runs in the sandbox
 $(check_sandbox)
     secret=\${${prefix}_KEYSTORE_PASSPHRASE_FILE:-/dev/null}
     $(small_java)
-    set -- -Epath.data=$(printf %s "$folders" | tr '\n' ,) -Epath.logs=$data/logs -Ecluster.name=rehearsal \\
+    set -- '-Epath.data=$(printf %s "$folders" | tr '\n' ,)' '-Epath.logs=$data/logs' -Ecluster.name=rehearsal \\
         -Enode.name=rehearsal -Ediscovery.initial_state_timeout=3s
     first=cluster.initial_master_nodes
     ! grep -q '^[^#]*initial_cluster_manager_nodes' $conf/$product.yml || first=cluster.initial_cluster_manager_nodes
@@ -278,8 +277,7 @@ copied_unit() { # print the node's unit, without what it does to others
     # shellcheck disable=SC2086 # several names
     printf '%s\n' '[Service]' "$service" && printf '%s=\n' $LEFT_OUT ReadWritePaths NetworkNamespacePath
     # ProtectSystem= leaves out the homes, and what a drop-in binds.
-    # shellcheck disable=SC2046 # several names
-    printf 'ReadOnlyPaths=-%s\n' /home /root /run/user $(repositories)
+    { printf '%s\n' /home /root /run/user && repositories; } | sed 's/.*/ReadOnlyPaths="-&"/'
     printf '%s\n' "StandardInput=file:$REHEARSAL/node" "ExecStart=/bin/sh" "StandardOutput=append:$REHEARSAL/out" \
         StandardError=inherit NoNewPrivileges=yes Type=exec Restart=no WatchdogSec=0 \
         KillMode=control-group KillSignal=SIGKILL SuccessExitStatus=SIGKILL \

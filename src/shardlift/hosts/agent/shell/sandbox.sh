@@ -15,17 +15,17 @@ use_sandbox() { # from now on, the functions of the rehearsal work on the sandbo
 
 sandbox_room() {
     describe
-    folders=$(data_folders)
+    folders=$(likely_data_paths)
     put installed "$(test "${kind%% *}" = archive && echo "$product" || echo "${kind#* }"):$(installed_version)"
     put kind "${kind%% *}"
     put memory_kib "$(available_kib)"
     test -d "$STATE" && disk=$STATE || disk=${STATE%/*}
     # shellcheck disable=SC2046 # two numbers
     put disk_kib $(df -Pk "$disk" | awk 'NR == 2 { print $2, $4 }')
-    for folder in $folders; do
+    printf '%s\n' "$folders" | while IFS= read -r folder; do
         test "$(as_engine stat -L -c %d -- "$folder")" != "$(stat -L -c %d "$disk")" || put beside_data yes
     done
-    for folder in $(repositories); do put repository "$folder"; done
+    repositories | while IFS= read -r folder; do put repository "$folder"; done
     packaged_configuration | while read -r file digest; do
         ! is_edited "$file" "$digest" || put edited "${file#"$conf"/}"
     done
@@ -75,9 +75,9 @@ sandbox_node() { # print the script that the service user runs in the sandbox
 {
 $(check_sandbox)
     $(small_java)
-    set -- -Epath.data=$data -Epath.logs=$data/logs -Ecluster.name=sandbox -Enode.name=sandbox \\
+    set -- '-Epath.data=$data' '-Epath.logs=$data/logs' -Ecluster.name=sandbox -Enode.name=sandbox \\
         -Ediscovery.type=single-node -Enetwork.host=127.0.0.1 -Ehttp.port=$SANDBOX_PORT \\
-        -Ecluster.routing.allocation.disk.threshold_enabled=false $(repositories | paste -s -d , | sed 's/^./-Epath.repo=&/')
+        -Ecluster.routing.allocation.disk.threshold_enabled=false $(repositories | paste -s -d , | sed "s/..*/'-Epath.repo=&'/")
     test ! -d $home/plugins/opensearch-security || set -- "\$@" -Eplugins.security.disabled=true
     test ! -d $home/plugins/opendistro_security || set -- "\$@" -Eopendistro_security.disabled=true
     test ! -d $home/modules/x-pack-security || set -- "\$@" -Expack.security.enabled=false
@@ -95,7 +95,7 @@ sandbox_listens() { nsenter -t "$pid" -n bash -c ": </dev/tcp/127.0.0.1/$SANDBOX
 sandbox_start() { # MIB SECONDS yes|no FREE; yes: the node keeps the data of its last start
     use_sandbox
     describe
-    folders=$(data_folders) heap_mib=$1
+    folders=$(likely_data_paths) heap_mib=$1
     data=$(printf '%s\n' "$folders" | head -n 1)
     trap 'exit 1' HUP INT TERM PIPE # after the program that runs, so that none writes to a deleted sandbox
     test "$3" = yes || make_sandbox "$2" "$4"

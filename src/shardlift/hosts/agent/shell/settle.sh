@@ -29,11 +29,10 @@ settle() { # on a spare host, which has no such unit yet
     describe
     settle_plugins
     test -z "$(listed held)" || is_held || hold
-    test -e "$here/was-empty" || for folder in $(data_folders); do
-        ! has_files "$folder" ||
-            fail "the data folder $folder is not empty" "see whose data these are, and move them away; then retry"
-    done
-    test -e "$here/was-empty" || : >"$here/was-empty" # from now on, its content is that of our node
+    if test ! -e "$here/was-empty"; then # from now on, engine data in these directories is that of our node
+        for_each_path "$(configured_data_paths)" require_empty
+        configured_data_paths >"$here/was-empty"
+    fi
     installed_version >"$here/version"
     echo '# complete' >>"$(guard)"
     mv "$parcel" "$here/parcel"
@@ -115,6 +114,7 @@ open_piece() { # ARCHIVE TARGET: unpack it as $work/new, with its owners, where 
 can_exchange() { root_only "$(above "$1")" && ! mountpoint -q -- "$1" && test ! -L "$1"; } # FOLDER
 
 exchange() { # TARGET: make this folder what `open_piece` has unpacked. Where root may not work, the service user owns it.
+    for_each_path "$(real=$(readlink -m -- "$1") && list_mounts "$real" | grep -vxF -- "$real")" require_no_mount
     if can_exchange "$1"; then
         { test ! -e "$1" || mv -T -- "$1" "$work/old"; } && mv -T -- "$work/new" "$1"
     else
@@ -214,6 +214,16 @@ has_shards() { # FOLDER; kept data count too
     test -n "$(as_engine find -H "$1" '(' -path '*/indices/*/[0-9]*' -o -name 'shardlift-kept-*' ')' -print -quit 2>/dev/null)"
 }
 
+has_no_shards() { ! has_shards "$1"; } # DIRECTORY
+
+require_empty() { # DIRECTORY
+    ! has_files "$1" || fail "the data folder $1 is not empty" "see whose data these are, and move them away; then retry"
+}
+
+clear_data_path() { data=$1 && need_unlocked && { ! has_data_entries "$1" || delete_data_entries "$1"; }; } # DIRECTORY
+
+clear_logs() { as_engine find "$1" -maxdepth 1 -type f -user "$user" -delete; } # DIRECTORY that `settle` has created
+
 unsettle() { # The node has not stayed on this host: leave it as it was. But a shard copy could be the only one.
     here=$task/$unit
     look
@@ -221,13 +231,10 @@ unsettle() { # The node has not stayed on this host: leave it as it was. But a s
     describe
     test "$(show MainPID)" = 0 || return 0
     if test -e "$here/was-empty"; then
-        for folder in $(data_folders); do
-            ! has_shards "$folder" || return 0
-        done
-        since=@$(stat -c %Y "$here/was-empty")
-        for folder in $(data_folders); do as_engine find -H "$folder" -mindepth 1 -name lost+found -o -delete; done
-        for folder in $(paths logs); do as_engine find -H "$folder" -mindepth 1 -newerct "$since" -delete; done
-    fi 2>/dev/null
+        for_each_path "$(cat "$here/was-empty" && configured_data_paths)" has_no_shards || return 0
+        for_each_path "$(cat "$here/was-empty")" clear_data_path
+        for_each_path "$(paths logs | grep -xFf "$here/created" 2>/dev/null)" clear_logs
+    fi
     for one in $(cat "$here/added-plugins" 2>/dev/null); do remove_plugin "$one"; done
     restore_files
     remove_listed "$here/added-linked"

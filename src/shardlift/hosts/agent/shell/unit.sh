@@ -1,6 +1,6 @@
 # --- what the unit runs
 
-PROPERTIES=ActiveState,DropInPaths,Environment,EnvironmentFiles,ExecMainStartTimestamp,ExecStart,FragmentPath,Group,Job
+PROPERTIES=ActiveState,ControlGroup,DropInPaths,Environment,EnvironmentFiles,ExecMainStartTimestamp,ExecStart,FragmentPath,Group,Job
 PROPERTIES=$PROPERTIES,LoadState,MainPID,NeedDaemonReload,Result,TimeoutStartUSec,UnitFileState,User
 
 look() { seen=$(systemctl show -p $PROPERTIES -- "$unit"); }
@@ -25,7 +25,7 @@ environment_files() { show EnvironmentFiles | sed -n 's/^\(\/[^ ]*\).*/\1/p'; }
 
 setting() { # NAME: a variable of the unit; environment files win over Environment=
     {
-        show Environment | tr ' ' '\n'
+        show Environment | grep -oE '"[^"]*"|[^ ]+' | sed 's/^"//'
         environment_files | while read -r file; do as_engine cat "$file"; done
     } 2>/dev/null | sed -n "s/^[[:space:]]*$1=//p" | tail -n 1 | sed "s/[\"']//g"
 }
@@ -116,19 +116,6 @@ engine_jar() { # set product and number from a jar; archive names can mislead, a
     product=${number%%-*} number=${number#*-}
 }
 
-paths() { # SETTING: the folders of path.data or path.logs, however the YAML is written
-    as_engine cat "$conf/$product.yml" 2>/dev/null | awk -v key="$1" '
-        /^ *#/ { next }
-        list && /^ *- / { sub(/^ *- */, ""); print; next }
-        { list = 0 }
-        match($0, "(^path\\.|^ +|[{,] *)\"?" key "\"? *: *") {
-            value = substr($0, RSTART + RLENGTH)
-            sub(/(,[^,:]*:|#).*/, "", value)
-            print value
-            list = value ~ /^ *$/
-        }' | tr -d "[]{}\"'" | tr ', ' '\n\n' | grep ^/
-}
-
 # --- verbs that look
 
 find_engine() {
@@ -184,7 +171,7 @@ installed() {
     case $kind in archive*) put package "$product" ;; *) put package "${kind#* }" ;; esac
     put version "$(installed_version)"
     put state "$(package_state)"
-    for folder in $(data_folders); do put data "$folder"; done
+    configured_data_paths | while IFS= read -r folder; do put data "$folder"; done
 }
 
 certificates() { # those that the configuration names; an end date that we cannot read is unknown
@@ -297,8 +284,7 @@ inspect() {
     test -n "$java" || java=$(setting JAVA_HOME)
     java=${java:-$home/jdk}/bin/java
     put java "$java" "$(as_engine "$java" -version 2>&1 | sed -n 's/.* version "\(.*\)".*/\1/p' | head -n 1)"
-    data=$(paths data)
-    { for path in / "$home" /var/lib /var/cache ${data:-"/var/lib/$product"}; do free "$path"; done; } |
+    for_each_path "$(printf '%s\n' / "$home" /var/lib /var/cache && likely_data_paths)" free |
         sort -u | while read -r bytes path; do put free "$path" "$bytes"; done
     plugins
     case $kind in archive*) ;; *) inspect_package ;; esac
