@@ -253,3 +253,11 @@ def test_a_strange_user_gets_no_sudoers_line(shardlift, user):
 def test_the_printed_agent_is_the_program(shardlift):
     assert shardlift("host", "agent")[:2] == (0, PROGRAM)
     assert shardlift("host", "agent", "--json")[1]["sha256"] == agent.digest()
+
+
+async def test_an_error_includes_the_output_of_the_failed_tool():
+    printed = "gzip: stdin: unexpected end of file\nshardlift-host: cannot unpack\nremedy: retry\n"
+    with pytest.raises(DriverError, match=r"cannot unpack \(gzip: stdin: unexpected end of file\)"):
+        await HostAgent(installed_agent(rehearse=Completed(1, b"", printed))).rehearse(UNIT, PACKAGE, VERSION, {})
+    job = "state\tfailed\nfailure\tcannot unpack\n" + "".join(f"output\t{line}\n" for line in printed.splitlines())
+    assert "unexpected end of file" in (await HostAgent(installed_agent(installing=job)).installing(KEY)).failure

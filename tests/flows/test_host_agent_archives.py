@@ -36,7 +36,7 @@ def host() -> Iterator[AgentShell]:
         made.write("engine/data/books", "all\n")
         made.write("moves", "99")
         made.run(
-            f"{HERE} mkdir -p $PACKAGES; tar -C $HOST/new -cf $PACKAGES/elasticsearch-{NEW}.tar elasticsearch\n"
+            f"{HERE} mkdir -p $PACKAGES; tar -C $HOST/new -czf $PACKAGES/elasticsearch-{NEW}.tar elasticsearch\n"
             f"echo {OLD} >$task/$unit/version; echo $home >$task/$unit/engine"
         )
         yield made

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from functools import cache
 from importlib import resources
+from itertools import takewhile
 from typing import Self
 
 from shardlift.errors import DriverError
@@ -21,6 +22,7 @@ from shardlift.releases.data_entries import DATA_ENTRIES
 
 CAUSE, _REMEDY = "shardlift-host: ", "remedy: "
 _NO_FILE = 3
+_TOOL_LINES, _TOOL_LINE_MAX = 4, 200
 _CALL_S = 60.0
 _SILENT_S = 60.0  # a virtual machine reboots in half a minute
 _PAUSE_S = 2.0
@@ -153,7 +155,16 @@ class NodeAgent(ABC):
         if not cause:
             cause = f"the host agent ended with {ended.code} and said: {ended.stderr.strip()[-300:] or 'nothing'}"
             remedy = "retry; if it happens again, report these words"
+        else:
+            cause = with_tool_error(cause, lines)
         raise DriverError(f"{self.host.name}: {cause}", remedy=remedy)
+
+
+def with_tool_error(cause: str, output: Sequence[str]) -> str:
+    """Append what the failed tool printed just before the agent reported the cause."""
+    before = (line.strip() for line in takewhile(lambda line: not line.startswith(CAUSE), output))
+    lines = [line[:_TOOL_LINE_MAX] for line in before if line and line not in cause and not line.startswith("sudo:")]
+    return f"{cause} ({'; '.join(lines[-_TOOL_LINES:])})" if lines else cause
 
 
 class Answer:

@@ -14,7 +14,7 @@ from io import BytesIO
 
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.moves import MoveAgent
-from shardlift.hosts.agent.node import CAUSE, Answer, joined, number
+from shardlift.hosts.agent.node import CAUSE, Answer, joined, number, with_tool_error
 from shardlift.hosts.protocol import Completed, Host, HostUnreachableError
 from shardlift.model import HostReport, Installed, Rehearsal
 from shardlift.model.host_report import PasswordSource
@@ -191,7 +191,7 @@ class HostAgent(MoveAgent):
         return Installation(
             JobState(state),
             version,
-            answer.text("failure"),
+            answer.text("failure") and with_tool_error(answer.text("failure"), answer.texts("output")),
             answer.text("remedy"),
             answer.texts("output"),
         )

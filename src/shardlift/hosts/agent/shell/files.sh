@@ -61,7 +61,8 @@ is_backup_due() { # Until Shardlift changes something, a person's last edit belo
 
 save_configuration() { # as the file `saved`
     case $(tar --version 2>&1) in *'(GNU tar)'*) set -- --ignore-failed-read ;; esac
-    as_engine tar -C "$conf" "$@" -cf - . 2>/dev/null >"$saved.new" && sync "$saved.new" || {
+    output=$(as_engine tar -C "$conf" "$@" -cf - . 2>&1 >"$saved.new") && sync "$saved.new" || {
+        printf '%s\n' "$output" >&2
         rm -f "$saved.new"
         room "$task" 104857600 "the backup"
         fail "the user $user cannot read $conf, or it is too large for a backup" \

@@ -225,8 +225,9 @@ restore_plugin() { # NAME, from the backup
 }
 
 unpack_archive() { # FOLDER: all users can read it, and only who can write beside it can change it, except for the logs
+    case $(od -An -tx1 -N 2 "$(kept tar)") in ' 1f 8b') gzip=--gzip ;; *) gzip= ;; esac # tar detects none on standard input
     (umask 022 && as_writer "${1%/*}" mkdir -p "$1" &&
-        as_writer "$1" tar -xf - --no-same-owner --strip-components=1 -C "$1" <"$(kept tar)" &&
+        as_writer "$1" tar $gzip -xf - --no-same-owner --strip-components=1 -C "$1" <"$(kept tar)" &&
         as_writer "$1" mkdir -p "$1/logs" "$1/plugins" && as_writer "$1" chown "$user:$group" "$1/logs") || {
         output=$(df -P "${1%/*}")
         fail "the archive of $package $version cannot be unpacked to $1" "free 3 GiB there, then retry"
