@@ -102,6 +102,8 @@ class TaskControl:
 
     async def abort(self, task: Task) -> None:
         """End a RUNNING task at the next safe point, or a FAILED task at once. The runner restores all settings."""
+        if task.kind is TaskKind.ROLLING_BACK and not task.plan.automatic:
+            require(Right.ROLL_BACK, "abort a rollback that an administrator started")
         if task.aborting:
             return
         if task.status in {TaskStatus.SUCCESS, TaskStatus.PARTIAL_FAILED}:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from shardlift.access.audit import note
-from shardlift.access.rights import Right, guarded, needs
+from shardlift.access.rights import Right, guarded, may, needs, require
 from shardlift.errors import DriverError, EngineError, RefusedError
 from shardlift.execution.backend import Backend
 from shardlift.execution.downtime.rollback import require_same_nodes, rollback_of
@@ -76,6 +76,7 @@ class WayBack:
         """End the way back, and free the kept files. Raises RefusedError while they may be the only good data."""
         note("finalize", project_id=task.project_id, cluster_id=task.cluster_id, task_id=task.id)
         cluster, kept = await self._found(task)
+        await self._require_may_finalize(cluster, kept)
         if problem := await self._needs_files(cluster):
             rollback = command("shardlift task rollback {}", cluster.name)
             raise RefusedError(
@@ -86,6 +87,7 @@ class WayBack:
 
         async def attempt() -> tuple[str, ...]:
             async with self._held(cluster.id) as lease:
+                await self._require_may_finalize(cluster, kept)  # a rollback may have held the lease until now
                 journal = WayBackJournal(self._store.database, lease)
                 await journal.give_up_kept(idle=True)
                 return await free_kept_files(journal, self._backend.hosts(cluster), cluster)
@@ -94,6 +96,14 @@ class WayBack:
         for path in await jobs.active(JobKind.UPGRADE, cluster.id):  # its next hop has waited for this
             await jobs.resume(path.id)
         return Finalized(kept, left)
+
+    async def _require_may_finalize(self, cluster: Cluster, kept: Kept) -> None:
+        """Raise NotPermittedError if the caller would delete the data for an administrator's rollback."""
+        if may(Right.ROLL_BACK):
+            return
+        _, rollbacks = await self._store.tasks(cluster.id, TaskKind.ROLLING_BACK)
+        if any(one.plan.undoes == kept.task_id and not one.plan.automatic for one in rollbacks):
+            require(Right.ROLL_BACK, "finalize an upgrade after an administrator has started its rollback")
 
     async def _needs_files(self, cluster: Cluster) -> str | None:
         try:
