@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from shardlift.errors import EngineError
 from shardlift.model import Policy, Strategy, SubStep
+from tests.flows.test_rejection import waiting
 from tests.support.clusters.worlds import Lab
 
 VIRTUAL_TIME = True
@@ -84,3 +87,20 @@ async def test_the_task_says_that_the_engine_refused_the_pause(lab: Lab) -> None
     await lab.assert_upgraded(task.id)
     said = (await lab.task(task)).steps_of(task.total[0])[SubStep.ALLOCATION_HOLD].desc
     assert "The jobs of ml do not pause: the login lacks the privilege" in said
+
+
+@pytest.mark.parametrize("alternative", [True, False])
+async def test_the_canary_has_no_ml_role_or_the_task_warns(lab: Lab, alternative: bool) -> None:
+    """The elected master is no alternative, because it is upgraded last."""
+    lab.world.jobs.add("ml")
+    unchanged = await lab.submit(Strategy.IN_PLACE, policy=Policy(canary=True))
+    await lab.service.abort(unchanged.id)
+    await lab.drive()
+    first, second, master = unchanged.total
+    for name in (first,) if alternative else (first, second):
+        lab.world.nodes[name].roles |= {"ml"}
+    task = await waiting(lab)
+    assert task.total == ((second, first, master) if alternative else unchanged.total)
+    assert ("model snapshot" in "".join(task.warnings)) is not alternative
+    await lab.service.reject(task.id)
+    assert (await lab.drive()).warnings == task.warnings

@@ -211,7 +211,7 @@ class Plan:
     `downtime`: the only batch has all nodes. `downtime_s`: for how long clients are expected to get no answer. `keeps`:
     the image that all nodes run before such an upgrade, if their hosts keep what it needs. `undoes`: the id of the
     upgrade that a rollback or a rejection turns round. `automatic`: nobody has confirmed this rollback, so it must lose
-    no write.
+    no write. `warnings`: risks for the operator to know about, as sentences.
     """
 
     cluster_id: str
@@ -229,6 +229,7 @@ class Plan:
     keeps: str | None = None
     undoes: str | None = None
     automatic: bool = False
+    warnings: tuple[str, ...] = ()
 
     @property
     def nodes(self) -> tuple[NodePlan, ...]:

@@ -215,6 +215,19 @@ class Task:
         return None if waits and waits.kind is WaitKind.APPROVAL and (self.approved or self.rejected) else waits
 
     @property
+    def warnings(self) -> tuple[str, ...]:
+        """Return the risks of this rollback or rejection, or of rejecting this upgrade's canary."""
+        running = self.status is TaskStatus.RUNNING
+        undecided = running and self.kind is TaskKind.UPGRADING and self.policy.canary and not self.approved
+        if self.policy.host_command and (undecided or (running and self.kind is TaskKind.REJECTING)):
+            script = (
+                "To reject the canary, your script must implement the fetch and reject actions. "
+                "Shardlift cannot verify that before it stops the node."
+            )
+            return *self.plan.warnings, script
+        return self.plan.warnings if undecided or self.plan.undoes else ()
+
+    @property
     def may_go_on(self) -> bool:
         """Return whether it needs what it has left on hosts. Someone may retry it as soon as it has failed."""
         return self.status is TaskStatus.RUNNING or (self.status is TaskStatus.FAILED and not self.aborting)

@@ -17,6 +17,7 @@ from shardlift.model import (
     Image,
     NodePlan,
     NodeSeen,
+    Observation,
     Plan,
     ShardCopy,
     Strategy,
@@ -91,12 +92,23 @@ def _needed(canary: str, seen: Surroundings) -> Obstacle | None:
     return None
 
 
+def cannot_bootstrap(seen: Observation, canary: str) -> bool:
+    """Whether the running canary is known to be unable to form its own cluster with an empty data path."""
+    if (member := seen.node(canary)) is not None and not member.master_eligible:
+        return True
+    hosts = () if seen.readiness is None else seen.readiness.hosts
+    settings = next((host.settings for host in hosts if host.node == canary), {})
+    return bool(settings) and not any(key.startswith("cluster.initial_") for key in settings)
+
+
 def rejection_of(upgrade: Task, old_image_id: str, new: Image, now: datetime) -> Task:
     """Return the task that takes the canary back. The node has begun already, so no gate and no window holds it."""
     canary = upgrade.plan.canary
     assert canary is not None, "only a canary is rejected"
     node = NodePlan(canary.node_id, canary.name, from_version=str(new.version), fresh_data=True)
-    plan = Plan(upgrade.cluster_id, Strategy.DRAIN, old_image_id, ((node,),), undoes=upgrade.id)
+    plan = Plan(
+        upgrade.cluster_id, Strategy.DRAIN, old_image_id, ((node,),), undoes=upgrade.id, warnings=upgrade.plan.warnings
+    )
     return Task(
         id=upgrade.rejection_id,
         cluster_id=upgrade.cluster_id,

@@ -62,7 +62,10 @@ def _state(task: Document) -> str:
 def add_answer(sheet: Sheet, task: Document, status: Document, first: str = "") -> Sheet:
     """Add the sentence about a task. The oldest servers have none."""
     if status.get("summary"):
-        return add_summary(sheet, status["summary"], first)
+        add_summary(sheet, status["summary"], first)
+        for warning in task.get("warnings", ()):
+            sheet.text(f"Warning: {warning}", indent=2)
+        return sheet
     return sheet.text(f"The {_title(task, {})}: {_state(task)}.", style="bold")
 
 

@@ -95,6 +95,8 @@ class _Watcher:
 
     def follow(self) -> None:
         followed = self._followed
+        for warning in followed.task.get("warnings", ()):
+            say(f"warning: {warning}")
         if self._log:
             self._log.begin()
         with self._screen or nullcontext():

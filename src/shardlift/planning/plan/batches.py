@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from shardlift.model import Node, Observation, Severity
+from shardlift.planning.plan.canary import prefer_canary_without_ml
 from shardlift.planning.plan.votes import masters_at_once
 from shardlift.planning.roles import eligible, expected_data, expected_masters, tier
 from shardlift.planning.rules.lists import check_batches
@@ -50,7 +51,8 @@ def make_batches(rule_input: RuleInput) -> Batches:
     nodes, and one master-eligible node or as many as `masters_at_once` allows. If a rule still objects, each node stops
     alone.
     """
-    singles = tuple((node,) for node in order_nodes(rule_input.to_stop, rule_input.seen))
+    ordered = prefer_canary_without_ml(order_nodes(rule_input.to_stop, rule_input.seen), rule_input)
+    singles = tuple((node,) for node in ordered)
     limit = min(rule_input.batch_size, len(expected_data(rule_input)) // 2)
     if limit < 2 or not rule_input.strategy.keeps_data or rule_input.unsaved:  # noqa: PLR2004  (two make a batch)
         return singles
@@ -81,7 +83,7 @@ def _grouped(rule_input: RuleInput, limit: int) -> Batches:
     batches: list[list[Node]] = []
     held: set[tuple[str, int]] = set()
     alone = True
-    for node in _zone_by_zone(rule_input):
+    for node in prefer_canary_without_ml(_zone_by_zone(rule_input), rule_input):
         mine = {copy.group for copy in seen.copies_on(node.name) if copy.index not in everywhere}
         last = batches[-1] if batches else []
         repair = node.name not in members

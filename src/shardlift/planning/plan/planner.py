@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from shardlift.model import Finding, Node, NodePlan, NodeSeen, Plan, Severity, Strategy
 from shardlift.planning.plan.batches import make_batches
+from shardlift.planning.plan.canary import canary_warnings
 from shardlift.planning.plan.downtime import downtime_plan
 from shardlift.planning.plan.spare_nodes import with_spares
 from shardlift.planning.plan.temporary_master import with_temporary_master
@@ -50,6 +51,7 @@ def draft_plan(rule_input: RuleInput) -> Plan:
         forced=forced_zones(rule_input),
         aware=turns_aware(rule_input),
         zone_attribute=rule_input.zone_attribute,
+        warnings=canary_warnings(first, rule_input),
     )
     return with_temporary_master(
         with_spares(plan, rule_input) if rule_input.strategy is Strategy.SURGE else plan, rule_input
