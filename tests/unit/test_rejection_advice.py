@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from shardlift.model import Health, NodePlan, Version
+from shardlift.model import Health, HostSeen, NodePlan, Readiness, Version
 from shardlift.planning.advice.by_hand import instruction, replacement_instruction
 from shardlift.planning.advice.by_hand_back import rejection_instruction
-from shardlift.planning.rejection import Surroundings, obstacle
-from tests.support.clusters.observations import CLUSTER, member
+from shardlift.planning.rejection import Surroundings, cannot_bootstrap, obstacle
+from tests.support.clusters.observations import CLUSTER, member, seen
 from tests.support.clusters.samples import make_image
 
 OLD, NEW = make_image("2.19.4"), make_image("3.4.0")
@@ -54,3 +54,11 @@ def test_instructions_without_a_command_list_the_entries_to_move() -> None:
     for text in (rejection_instruction(node, OLD, data), replacement_instruction(node, OLD, plan, data)):
         assert '"/mnt/data disk": nodes, _state, indices' in text
         assert text.index("findmnt") < text.index("Stop the node, and move only") < text.index("initial_master_nodes")
+
+
+@pytest.mark.parametrize(
+    "key", ["", "node.name", "cluster.initial_master_nodes", "cluster.initial_cluster_manager_nodes"]
+)
+def test_only_reported_settings_prove_that_a_master_cannot_bootstrap(key: str) -> None:
+    host = HostSeen(CANARY.name, {key: CANARY.name} if key else {}, 21, own_java=False)
+    assert cannot_bootstrap(seen(readiness=Readiness(hosts=(host,))), CANARY.name) is (key == "node.name")

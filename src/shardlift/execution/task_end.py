@@ -19,6 +19,7 @@ from shardlift.execution.last_step import LastStep
 from shardlift.execution.nodes.new_hosts import write_forced_zones
 from shardlift.execution.nodes.spare_nodes import end_spares, spares_left
 from shardlift.execution.nodes.way_back import go_back
+from shardlift.execution.rejection.restart import restart_canary
 from shardlift.execution.rejection.turning import canary_note, turn_round
 from shardlift.execution.task_run import RelocatedError, Stop, TaskRun
 from shardlift.model import (
@@ -92,6 +93,8 @@ class TaskEnd:
 
     async def _go_back(self, stop: Stop) -> tuple[str, ...]:
         """Give the failed node, and all others of its batch that are down, their old version again, if possible."""
+        if self._run.rejects:
+            return await self._node_back(self._task.plan.nodes[0], stop.step)
         batch = next(batch for batch in self._task.plan.batches if stop.node in {plan.name for plan in batch})
         notes: list[str] = []
         for plan in batch:
@@ -101,8 +104,9 @@ class TaskEnd:
         return tuple(notes)
 
     async def _node_back(self, plan: NodePlan, step: SubStep) -> tuple[str, ...]:
+        recover = restart_canary if self._run.rejects else go_back
         try:
-            way = await self._run.retry(lambda: go_back(self._run.step_context(plan, step), step))
+            way = await self._run.retry(lambda: recover(self._run.step_context(plan, step), step))
         except (EngineError, DriverError) as error:  # a host that is off, for example
             return (f"nobody knows whether {plan.name} can go back: {error.message}",)
         except ShardliftError:  # the cluster lease or the database is lost

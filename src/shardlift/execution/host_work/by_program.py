@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import datetime, timedelta
 
 from shardlift.config.home import home_id
-from shardlift.errors import SameNameError
+from shardlift.errors import EngineError, SameNameError
 from shardlift.execution.context import Outcome, StepContext, StepFailedError
 from shardlift.execution.host_work.by_others import ByOthers, arrival, is_gone, members_of
 from shardlift.execution.nodes.joining import JOIN_PAUSE_S, another_joins
 from shardlift.model import NodeSeen
+from shardlift.planning.rejection import cannot_bootstrap
 from shardlift.system.program import run_program, said
 from shardlift.text.printed import named
 
@@ -19,6 +21,8 @@ from shardlift.text.printed import named
 _HOME, _UNTIL = "program_home", "program_until"
 # The clocks of two machines may differ by so much.
 _CLOCKS_S = 30
+# Evidence of a rejection: the canary would not form its own cluster if it started with an empty data path.
+CANNOT_BOOTSTRAP = "cannot_bootstrap"
 
 
 def program_in(progress: Mapping[str, object]) -> Mapping[str, object]:
@@ -30,10 +34,13 @@ class ByProgram(ByOthers):
     """Implements `HostWork` by running the operator's program."""
 
     async def backup(self, ctx: StepContext) -> Outcome:
-        """A program that knows no rejection fails here, while the canary still runs."""
+        """Exit code 0 does not prove that a script supports rejections: it may ignore unknown actions."""
         if ctx.rejects is None:
             return await super().backup(ctx)
-        return Outcome(f"Your program has fetched {ctx.image.reference}.", await _run(ctx, "fetch"))
+        evidence = await _run(ctx, "fetch")
+        with suppress(EngineError):
+            evidence[CANNOT_BOOTSTRAP] = cannot_bootstrap(await ctx.engine.observe(readiness=True), ctx.node.name)
+        return Outcome("Your script exited with code 0 for fetch. It must also implement reject.", evidence)
 
     async def stop(self, ctx: StepContext) -> Outcome:
         evidence = await _run(ctx, "stop")
@@ -54,8 +61,15 @@ class ByProgram(ByOthers):
         )
 
     async def replace(self, ctx: StepContext) -> Outcome:
-        action = "install" if ctx.rejects is None else "reject"  # to install would keep the data of the new version
-        return Outcome(f"Your program has installed {ctx.image.reference}.", await _run(ctx, action))
+        if ctx.rejects is not None:  # `install` would keep the data of the new version
+            return Outcome("Your script exited with code 0 for reject.", await _run(ctx, "reject"))
+        return Outcome(f"Your program has installed {ctx.image.reference}.", await _run(ctx, "install"))
+
+    async def reinstall(self, ctx: StepContext) -> None:
+        """Stop, install and start a node that is not in the cluster. Raises StepFailedError."""
+        await _run(ctx, "stop")
+        await _run(ctx, "install")
+        await self.start(ctx)
 
     async def start(self, ctx: StepContext) -> Outcome:
         evidence, limit_s, member = await _run(ctx, "start"), ctx.settings.boot_timeout_s, None

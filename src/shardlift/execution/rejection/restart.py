@@ -1,0 +1,79 @@
+"""Restarts the canary on the new version if its rejection fails after the stop. It stays excluded from allocation."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+
+from shardlift.errors import DriverError, EngineError
+from shardlift.execution.context import StepContext, StepFailedError
+from shardlift.execution.host_work.by_others import has_stopped, members_of
+from shardlift.execution.host_work.by_program import CANNOT_BOOTSTRAP, ByProgram
+from shardlift.execution.nodes.way_back import WayBack
+from shardlift.model import EXCLUDE_NAME, EngineKind, SubStep, Version
+from shardlift.planning.advice.data_paths import BOOTSTRAP
+from shardlift.text.printed import named
+
+
+async def restart_canary(ctx: StepContext, failed: SubStep) -> WayBack | None:
+    """Return the result, or None if there is nothing to restart. Safe to repeat: it never stops a cluster member.
+
+    `returned` means that a retry must repeat the whole rejection.
+    """
+    if ctx.policy.by_hand or not SubStep.NODE_SHUTDOWN <= failed <= SubStep.NODE_START:
+        return None
+    with suppress(
+        EngineError
+    ):  # the cluster may need the canary's vote; the exclusion is set unless someone removed it
+        await ctx.undo_log.add_token(EXCLUDE_NAME, ctx.node.name)
+    members = await members_of(ctx)
+    if member := (members or {}).get(ctx.node.name):
+        restarted = has_stopped(ctx, member) and str(member.version) == ctx.plan.from_version
+        return WayBack(returned=ctx.policy.operated, note=_running(ctx)) if restarted else None
+    if members is None and await ctx.engine.answers(ctx.node.name):
+        return None
+    return await (_restart_with_script(ctx, failed) if ctx.policy.operated else _restart_with_driver(ctx))
+
+
+async def _restart_with_driver(ctx: StepContext) -> WayBack | None:
+    """The driver refuses to start a half-restored node. A retry finds the running process and stops it again."""
+    try:
+        if await ctx.driver.current_image(ctx.node) != ctx.node.image_id:
+            return None
+        ctx.check_lease()
+        await ctx.driver.start(ctx.node)
+        async for _ in ctx.rounds(ctx.settings.boot_timeout_s):
+            if ctx.node.name in (await members_of(ctx) or {}):
+                return WayBack(returned=False, note=_running(ctx))
+            if await ctx.hosts.process(ctx.node) is None:
+                break
+    except DriverError as error:
+        return WayBack(returned=False, note=_down(ctx, error.message))
+    return WayBack(returned=False, note=_down(ctx, "it did not join the cluster"))
+
+
+async def _restart_with_script(ctx: StepContext, failed: SubStep) -> WayBack:
+    """Run the three actions of an upgrade. Every script implements them, and any of them may select the version."""
+    if failed is SubStep.NODE_REPLACEMENT and not ctx.evidence_of(SubStep.CONFIGURATION_BACKUP).get(CANNOT_BOOTSTRAP):
+        cause = (
+            f"your script may have emptied it, so it could bootstrap a new cluster; remove {BOOTSTRAP} before any start"
+        )
+        return WayBack(returned=False, note=_down(ctx, cause))
+    version = Version.parse(ctx.plan.from_version)
+    # Only a migration from Elasticsearch to OpenSearch lowers the version number.
+    engine = EngineKind.OPENSEARCH if version < ctx.image.version else ctx.image.engine
+    upgrade = replace(ctx, image=replace(ctx.image, engine=engine, version=version))
+    try:
+        await ByProgram().reinstall(upgrade)
+    except StepFailedError as error:
+        return WayBack(returned=True, note=_down(ctx, error.message))
+    return WayBack(returned=True, note=_running(ctx))
+
+
+def _running(ctx: StepContext) -> str:
+    advice = "; check that your script implements the reject action before you retry" if ctx.policy.operated else ""
+    return f"{named(ctx.node.name)} is running {ctx.plan.from_version} again{advice}"
+
+
+def _down(ctx: StepContext, cause: str) -> str:
+    return f"{named(ctx.node.name)} could not be restarted on {ctx.plan.from_version}: {cause}"
