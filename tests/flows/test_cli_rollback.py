@@ -8,6 +8,8 @@ from typing import Any
 
 import pytest
 
+from shardlift.hosts.protocol import Keeper
+from shardlift.simulator.driver import SimDriver
 from tests.support.terminal import logged
 
 Call = Callable[..., tuple[int, Any, str]]
@@ -58,3 +60,11 @@ def test_watch_follows_the_automatic_rollback_and_ends_as_a_failure(shop: Call) 
     assert "back with 2.19.4" in err
     assert logged(err)[-1].endswith("has failed, and the cluster has returned to 2.19.4 by itself.")
     assert ("no such plugin" in err, "task retry" in err) == (True, False)
+
+
+@pytest.mark.parametrize("option", ["--rehearse", "--watch", "--no-rehearse"])
+def test_an_inconclusive_rehearsal_is_reported(shop: Call, monkeypatch: pytest.MonkeyPatch, option: str) -> None:
+    assert shop(*UPGRADE)[0] == 0
+    monkeypatch.setattr(SimDriver, "rehearse_rollback", Keeper.rehearse_rollback)
+    code, out, err = shop("task", "rollback", "shop", "--yes", option)
+    assert (code, "could not verify" in out + err) == (0, option != "--no-rehearse")

@@ -158,7 +158,7 @@ class Service:
         self._node_work = NodeWork(
             self.store, backend, settings, clock, self.adoption, self.spare_hosts, self.admission
         )
-        self.way_back = WayBack(self.store, backend, clock, self.leases.held)
+        self.way_back = WayBack(self.store, backend, clock, self.leases.held, self.activities)
         self.comparisons = Comparisons(self.store, backend, clock, self.adoption, self.leases.owner)
         self.repairs = Repairs(self.store, backend, self.leases.held)
 

@@ -18,7 +18,7 @@ from shardlift.hosts.protocol import (
     Restored,
     Stopped,
 )
-from shardlift.model import Image, NewHost, Node, PluginSeen
+from shardlift.model import Image, NewHost, Node, PluginSeen, Rehearsal
 from shardlift.simulator import folders, membership
 from shardlift.simulator.build import extra_node
 from shardlift.simulator.interceptors import Interceptor, NoInterceptor
@@ -180,6 +180,12 @@ class SimDriver(Machines, Provisioner, Keeper):
 
     async def verify_kept(self, node: Node, *, key: str) -> None:
         self._tree(node, key)
+
+    async def rehearse_rollback(self, node: Node, *, key: str) -> Rehearsal:
+        simulated = self._node(node)
+        if key in simulated.kept and simulated.kept[key].image_id == simulated.fails_with:
+            return Rehearsal(starts=False, cause="Failed to parse mappings")
+        return Rehearsal(starts=True)
 
     async def data_untouched(self, node: Node, *, key: str) -> bool:
         kept = self._node(node).kept.get(key)

@@ -211,12 +211,15 @@ def rollback(
     task: TaskId,
     *,
     yes: Annotated[bool, typer.Option("--yes", help="Accept the loss without a question.")] = False,
+    rehearse: Annotated[
+        bool, typer.Option("--rehearse/--no-rehearse", help="Test the old release in a sandbox first (over SSH).")
+    ] = True,
     watch: Watch = False,
     _: Verbose = False,
     as_json: AsJson = False,
 ) -> None:
     """Undo an upgrade with a downtime: all nodes return to their old version and data. Later writes are lost."""
-    begun = begin_rollback(session_of(context), task, yes=yes)
+    begun = begin_rollback(session_of(context), task, yes=yes, rehearse=rehearse)
     raise typer.Exit(begin_or_watch(session_of(context), begun, watch=watch, as_json=as_json))
 
 

@@ -13,7 +13,7 @@ from shardlift.text.printed import command
 from shardlift.text.readable import moment, release_name, size
 
 
-def begin_rollback(session: Session, ref: str, *, yes: bool) -> Document:
+def begin_rollback(session: Session, ref: str, *, yes: bool, rehearse: bool) -> Document:
     """Say what the rollback loses, have it confirmed, and return its task."""
     client = session.client()
     found = client.post("tasks", ref, "rollback", "checks")
@@ -32,8 +32,9 @@ def begin_rollback(session: Session, ref: str, *, yes: bool) -> Document:
     sheet.print()
     if not yes:
         require_name(name, f"Type {name} to roll it back", "nothing was changed")
+    skip = {} if rehearse else {"rehearse": False}  # older servers reject this field
     # By the id of the upgrade: while the person has thought about it, `ref` may have come to mean another one.
-    return post_watched(client, name, "rollback", body={"confirm": name}, task=kept["task_id"])
+    return post_watched(client, name, "rollback", body={"confirm": name, **skip}, task=kept["task_id"])
 
 
 def finalize_upgrade(session: Session, ref: str, *, as_json: bool) -> None:

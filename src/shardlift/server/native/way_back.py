@@ -8,6 +8,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from shardlift.access.rights import serves
 from shardlift.errors import UsageError
 from shardlift.server.bodies import native_parsed
+from shardlift.server.css.schemas import Truth
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfTask, SignedIn
 from shardlift.server.native.schemas import Document, KeptDocument, TaskDocument, Text
@@ -22,6 +23,10 @@ class RollbackBody(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
     confirm: str = Field(default="", max_length=128, description="Name of the cluster; without it, nothing happens")
+    rehearse: Truth | None = Field(
+        default=None,
+        description="Over SSH: first start the old release in a sandbox, which can take minutes; false skips it",
+    )
 
 
 class KeptAnswer(Document):
@@ -64,16 +69,17 @@ async def check_rollback(caller: SignedIn, task: OfTask) -> RollbackCheck:
 @serves(WayBack.rollback)
 async def rollback(caller: SignedIn, task: OfTask) -> TaskDocument:
     """Only for administrators. All that was written since the upgrade's stop is lost. Answers with a new task."""
-    typed, cluster = native_parsed(RollbackBody, caller.body).confirm, await caller.service.cluster(task.cluster_id)
-    if typed != cluster.name:
+    body, cluster = native_parsed(RollbackBody, caller.body), await caller.service.cluster(task.cluster_id)
+    if body.confirm != cluster.name:
         lost = losses(await caller.service.way_back.kept_of(task), caller.clock.now())[0]
         raise UsageError(
             f"the request does not confirm the rollback with the name of the cluster. {lost}",
             field="confirm",
-            value=typed or None,
+            value=body.confirm or None,
             remedy=f'send {{"confirm": "{cluster.name}"}}',
         )
-    return TaskDocument.of(await caller.service.way_back.rollback(task), caller.clock.now())
+    back = await caller.service.way_back.rollback(task, rehearse=body.rehearse is not False)
+    return TaskDocument.of(back, caller.clock.now())
 
 
 @router.post("/finalize", summary="Frees the files that a rollback needs")

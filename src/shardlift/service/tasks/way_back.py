@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from shardlift.access.audit import note
 from shardlift.access.rights import Right, guarded, may, needs, require
@@ -10,11 +10,13 @@ from shardlift.errors import DriverError, EngineError, RefusedError
 from shardlift.execution.backend import Backend
 from shardlift.execution.downtime.rollback import require_same_nodes, rollback_of
 from shardlift.execution.kept_files import free_kept_files
+from shardlift.hosts.activity import Activities
 from shardlift.hosts.at_once import on_each
 from shardlift.hosts.protocol import Keeper, able
 from shardlift.model import Cluster, Health, Kept, SubStep, Task, TaskKind, TaskStatus
 from shardlift.model.job import JobKind
 from shardlift.model.task import NEW_IMAGE
+from shardlift.service.tasks.rollback_rehearsal import rehearse_rollback
 from shardlift.store.jobs import JobStore
 from shardlift.store.leases import Held, despite_late_renewals
 from shardlift.store.store import Store, require_free
@@ -24,6 +26,7 @@ from shardlift.text.printed import command
 from shardlift.text.readable import some
 
 _LOOKED_AT_MAX = 100
+_CHECKS_TIMEOUT_S = 1500.0  # the CLI waits 1,800 s for the response
 _CHANGE = SubStep.NODE_REPLACEMENT
 
 
@@ -44,6 +47,7 @@ class WayBack:
     _backend: Backend
     _clock: Clock
     _held: Held
+    _activities: Activities
 
     @needs(Right.SEE)
     async def kept_of(self, task: Task) -> Kept:
@@ -51,12 +55,29 @@ class WayBack:
         return (await self._found(task))[1]
 
     @needs(Right.ROLL_BACK)
-    async def rollback(self, task: Task) -> Task:
+    async def rollback(self, task: Task, *, rehearse: bool = True) -> Task:
         """Verify all nodes and their kept files, and store the rollback. The caller has the operator's confirmation."""
         note("rollback", project_id=task.project_id, cluster_id=task.cluster_id, task_id=task.id)
         cluster, kept = await self._found(task)
-        upgrade = await self._store.task(kept.task_id)
         keeper = able(self._backend.hosts(cluster), Keeper, "roll back")
+        deadline_s = self._clock.elapsed_s() + _CHECKS_TIMEOUT_S if rehearse else None
+
+        async def with_lease() -> Task:
+            """A sandbox runs for minutes. No other request may finalize or clean up the hosts in that time."""
+            async with self._held(cluster.id):
+                return await self._start_rollback(keeper, *await self._found(task), deadline_s)
+
+        with self._activities.recording(cluster.id):
+            if rehearse and keeper.inspects:
+                back = await despite_late_renewals(with_lease)
+            else:
+                back = await self._start_rollback(keeper, cluster, kept, deadline_s)
+        note("rollback", task_id=back.id)
+        return await self._store.task(back.id)
+
+    async def _start_rollback(self, keeper: Keeper, cluster: Cluster, kept: Kept, deadline_s: float | None) -> Task:
+        """`deadline_s`: when the rehearsal times out. None skips it."""
+        upgrade = await self._store.task(kept.task_id)
         async with self._backend.engine(cluster) as engine:
             await require_same_nodes(cluster, engine, upgrade.total)
         try:
@@ -65,11 +86,13 @@ class WayBack:
             raise RefusedError(
                 f"cluster {cluster.name} cannot roll back: {error.message}", remedy=error.remedy
             ) from None
+        warnings: tuple[str, ...] = ()
+        if deadline_s is not None:
+            warnings = await rehearse_rollback(keeper, cluster, kept, deadline_s - self._clock.elapsed_s())
         version = str(self._backend.target(cluster, upgrade.image_id).version)
         back = rollback_of(upgrade, cluster, version, self._clock.now())
-        await add_way_back(self._store.database, back)
-        note("rollback", task_id=back.id)
-        return await self._store.task(back.id)
+        await add_way_back(self._store.database, replace(back, plan=replace(back.plan, warnings=warnings)))
+        return back
 
     @needs(Right.RUN_TASKS)
     async def finalize(self, task: Task) -> Finalized:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from fastapi import APIRouter
 from starlette.responses import HTMLResponse, Response
 
@@ -11,6 +13,7 @@ from shardlift.errors import ShardliftError
 from shardlift.model import Task
 from shardlift.server.web.forms import Form
 from shardlift.server.web.render import page, shown
+from shardlift.server.web.routes.jobs import start_task
 from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.tasks.way_back import WayBack
 from shardlift.summary.kept_files import losses
@@ -31,12 +34,13 @@ async def roll_back(visit: Visit, task_id: str) -> Response:
     task, form = await visit.task(task_id), Form(visit.form)
     note("rollback", project_id=task.project_id, cluster_id=task.cluster_id)
     try:
-        form.require_name((await visit.service.cluster(task.cluster_id)).name)
-        back = await visit.service.way_back.rollback(task)
+        cluster = await visit.service.cluster(task.cluster_id)
+        form.require_name(cluster.name)
+        start = partial(visit.service.way_back.rollback, task, rehearse=form["unrehearsed"] != "yes")
+        return await start_task(visit, cluster, f"/tasks/{task.id}/rollback", start)
     except ShardliftError as error:
         form.refuse(visit, error, "confirm")
         return await _question(visit, task, "rollback", form)
-    return done(visit, f"/tasks/{back.id}")
 
 
 @router.get("/tasks/{task_id}/finalize")
@@ -69,6 +73,7 @@ async def _question(visit: Visitor, task: Task, what: str, form: Form) -> HTMLRe
         project=await visit.project_of(cluster),
         left=(),
         what=what,
+        over_ssh=visit.service.backend.hosts(cluster).inspects,
         kept=kept,
         old=release_name(kept.release),
         losses=losses(kept, visit.service.clock.now()),

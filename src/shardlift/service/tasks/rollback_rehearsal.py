@@ -1,0 +1,55 @@
+"""Rehearses the old release on every host before an operator's rollback stops a running cluster."""
+
+from __future__ import annotations
+
+import asyncio
+
+from shardlift.errors import DriverError, RefusedError
+from shardlift.hosts.at_once import on_each
+from shardlift.hosts.protocol import Keeper
+from shardlift.model import Cluster, Kept, Node, Rehearsal
+from shardlift.text.printed import command
+from shardlift.text.readable import some
+
+_CAUSES_MAX = 3
+
+
+async def rehearse_rollback(keeper: Keeper, cluster: Cluster, kept: Kept, timeout_s: float) -> tuple[str, ...]:
+    """Return a warning if the result is unknown for any node. Raises RefusedError only for a proven failure."""
+    deadline = asyncio.get_running_loop().time() + timeout_s
+
+    async def may_be_running(node: Node) -> bool:
+        try:
+            return await keeper.process(node) is not None
+        except DriverError:
+            return True
+
+    async def rehearse(node: Node) -> tuple[str, Rehearsal]:
+        try:
+            async with asyncio.timeout_at(deadline):
+                return node.name, await keeper.rehearse_rollback(node, key=kept.task_id)
+        except DriverError as error:
+            return node.name, Rehearsal(starts=None, cause=error.message)
+        except TimeoutError:
+            return node.name, Rehearsal(starts=None, cause="the rehearsal timed out")
+
+    if not any(await on_each(cluster.nodes, may_be_running)):
+        return ()
+    results = await on_each(cluster.nodes, rehearse)
+    if failed := {name: result.cause for name, result in results if result.starts is False}:
+        skip = command("shardlift task rollback {} --no-rehearse", cluster.name)
+        raise RefusedError(
+            f"cluster {cluster.name} cannot roll back: {kept.release} failed its rehearsal on {_describe(failed)}",
+            remedy=f"no node was stopped; fix the cause and try again, or skip the rehearsal with `{skip}`",
+        )
+    unknown = {name: result.cause for name, result in results if result.starts is None}
+    return (f"Shardlift could not verify that {kept.release} starts on {_describe(unknown)}.",) if unknown else ()
+
+
+def _describe(causes: dict[str, str]) -> str:
+    """Group the nodes by cause."""
+    nodes: dict[str, list[str]] = {}
+    for name, cause in causes.items():
+        nodes.setdefault(cause, []).append(name)
+    parts = [f"{some(names)} ({cause})" for cause, names in nodes.items()]
+    return "; ".join(parts[:_CAUSES_MAX]) + ("; and other nodes" if parts[_CAUSES_MAX:] else "")
