@@ -16,6 +16,7 @@ import structlog
 
 from shardlift.trials.paths.scenario import FIRST_SEED, draw_path
 from shardlift.trials.paths.trial import PathTrial
+from shardlift.trials.reverts import FIRST_REVERT_SEED, RevertTrial
 from shardlift.trials.scenario import draw
 from shardlift.trials.time import DeadlockError, run_virtual
 from shardlift.trials.trial import Trial, Verdict, make_template
@@ -40,6 +41,8 @@ def run_trial(seed: int, home: Path, template: Path) -> Verdict:
     random.seed(seed)  # the runner takes its jitter from there
 
     async def inside() -> Verdict:
+        if seed >= FIRST_REVERT_SEED:
+            return await RevertTrial(seed, home, template).run()
         if turns_round(seed):
             return await WayBackTrial(draw_way_back(seed), home, template).run()
         if seed >= FIRST_SEED:

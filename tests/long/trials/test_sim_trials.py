@@ -54,6 +54,7 @@ PATH_FOUND_BY = {
 }
 WAY_BACK_FOUND_BY = {
     "exclusion ends with the upgrade": (240, "takes a shard copy with the new version"),
+    "failed node stays down": (3_000_003, "although its old version could start"),
     "kept settings are forgotten": (1798, "allocation.enable is 'primaries' at the end"),
     "only the first returns": (430, "has not returned"),
     "returns after writes": (1612, "an automatic rollback drops writes"),

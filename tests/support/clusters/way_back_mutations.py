@@ -9,6 +9,7 @@ from unittest.mock import patch
 from shardlift.execution.context import Outcome, StepContext
 from shardlift.execution.downtime import after_failure
 from shardlift.execution.downtime.rollback import RollbackSteps
+from shardlift.execution.nodes import way_back
 from shardlift.execution.rejection.steps import REJECTION_STEPS
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import EXCLUDE_NAME, SubStep
@@ -55,6 +56,7 @@ def exclusion_ends_with_the_upgrade() -> Iterator[None]:
 
 WAY_BACK_MUTATIONS: Mapping[str, Switch] = {
     "returns after writes": returns_after_writes,
+    "failed node stays down": lambda: patch.object(way_back, "_revert", nothing),
     "only the first returns": only_the_first_returns,
     "kept settings are forgotten": lambda: patch.object(UndoLog, "come_back", nothing),
     "exclusion ends with the upgrade": exclusion_ends_with_the_upgrade,

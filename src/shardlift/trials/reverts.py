@@ -1,0 +1,73 @@
+"""Trials of a rolling upgrade in which the target fails on one node, and Shardlift reverts that node."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+from shardlift.model import Strategy
+from shardlift.service.service import Service
+from shardlift.simulator.backend import SimBackend
+from shardlift.simulator.reverting import RevertingDriver
+from shardlift.trials.cluster import OLD, TARGET
+from shardlift.trials.interceptors import TrialInterceptor
+from shardlift.trials.process import Process
+from shardlift.trials.scenario import Rest, draw
+from shardlift.trials.trial import Trial
+
+FIRST_REVERT_SEED = 3_000_000
+
+
+class RevertTrial(Trial):
+    """The usual scenario of a seed, without what SSH upgrades lack: spare nodes and zone changes.
+
+    In one trial of four, the target opens the node's data before it fails, so the old version refuses to start.
+    Odd seeds have no other faults than Shardlift's own crashes, so the result of the revert is certain.
+    """
+
+    def __init__(self, seed: int, home: Path, template: Path) -> None:
+        scenario = replace(draw(seed), move=None)
+        if scenario.strategy is Strategy.SURGE:
+            scenario = replace(scenario, strategy=Strategy.AUTO)
+        self._predictable = bool(seed % 2)
+        if self._predictable:
+            scenario = replace(scenario, faults=(), rest=Rest())
+        super().__init__(scenario, home, template)
+        self._broken = self.dice.choice(list(self.world.nodes.values()))
+        self._broken.fails_with, self._fails_early = TARGET.id, self.dice.random() < 3 / 4
+        self.world.on_event = self._after_event
+        self._reverted = False
+        when = "before" if self._fails_early else "after"
+        self.invariants.note(f"the target fails on {self._broken.name} {when} it opens the data")
+
+    def _after_event(self, line: str) -> None:
+        """The simulator's `fails_with` always marks the data as opened. An early failure leaves no such mark."""
+        if self._fails_early and self._broken.fails_with:
+            self._broken.folder.opened_by = None
+        self.invariants.after_event(line)
+
+    def _backend(self, process: Process) -> SimBackend:
+        interceptor = TrialInterceptor(process, self.invariants, self.dice, self.scenario.rest)
+        self.interceptors.append(interceptor)
+        return SimBackend(self.world, self.images, interceptor, RevertingDriver(self.world, self.images, interceptor))
+
+    async def _play(self, service: Service) -> str:
+        outcome = await super()._play(service)
+        return f"{outcome} after a revert" if self._reverted else outcome
+
+    async def _repair(self, service: Service) -> None:
+        self.world.advance()
+        if self._broken.fails_with and ("start", self._broken.name) in self.world.effects:
+            self._check_revert()
+        await super()._repair(service)
+
+    def _check_revert(self) -> None:
+        """The node must be back if the old version can start and join. Otherwise it must have the target installed."""
+        node = self._broken
+        self._reverted = node.up and node.image_id == OLD.id
+        if not self._predictable or self._reverted:
+            return
+        if self._fails_early and any(other.up and other.image_id == OLD.id for other in self.world.nodes.values()):
+            self.invariants.violated(f"{node.name} is down, although its old version could start")
+        elif node.image_id != TARGET.id:
+            self.invariants.violated(f"{node.name} is left with an old version that cannot start")

@@ -1,0 +1,23 @@
+"""Seeded trials in which the target fails on one node of a rolling upgrade."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from shardlift.trials.pool import run_trial
+from tests.support.clusters.trials import template
+
+__all__ = ["template"]
+
+
+@pytest.mark.parametrize(
+    ("seed", "outcome"),
+    [(3_000_003, "SUCCESS after a revert"), (3_000_005, "SUCCESS")],
+    ids=["the old version starts", "the old version refuses the data"],
+)
+def test_a_failed_node_is_reverted_and_a_retry_upgrades_it(template: Path, seed: int, outcome: str) -> None:
+    verdict = run_trial(seed, template.parent, template)
+    assert (verdict.outcome, verdict.violations) == (outcome, ())
+    assert "did host.revert" in "\n".join(verdict.transcript)
