@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Mapping
 
 from shardlift.execution.context import READING_REST, Outcome, StepContext, StepFailedError
 from shardlift.execution.host_work import host_work
+from shardlift.execution.host_work.by_driver import confirm_data_paths
 from shardlift.execution.nodes.stop_check import why_not_stop
 from shardlift.execution.steps.task_status_update import task_status_update
 from shardlift.model import EXCLUDE_NAME, Health, NodeSeen, SubStep
@@ -71,6 +72,7 @@ async def take_back(ctx: StepContext) -> Outcome:
     if ctx.policy.operated:
         return await host_work(ctx.policy).replace(ctx)
     ctx.check_lease()
+    await confirm_data_paths(ctx)  # an earlier release may have stopped the node
     restored = await ctx.driver.take_back(ctx.node, ctx.image, key=ctx.task_id, upgrade=_upgrade(ctx))
     return Outcome(
         f"The node's engine is {ctx.image.reference} again, and its data path is empty.",
