@@ -121,11 +121,14 @@ test-lowest: $(STAMP) ## the quick tests with the lowest versions of all package
 try-new-systems: ## make demo and make test on new Debian 12 and 13 systems, as an ordinary user and as root; needs root
 	@tools/try_new_systems $(ARGS)
 
-check: $(STAMP) ## format, lint, types, layers, what may be committed
+check: $(STAMP) ## format, lint, ShellCheck, types, layers, what may be committed
 	@echo "== check: format"
 	@$(BIN)/ruff format --check
 	@echo "== check: lint"
 	@$(BIN)/ruff check
+	@echo "== check: shell"
+	@$(PROGRAMS) shellcheck
+	@$(BIN)/python tools/check_shell.py
 	@echo "== check: types"
 	@$(BIN)/mypy
 	@echo "== check: layers"

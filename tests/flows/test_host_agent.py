@@ -37,6 +37,8 @@ VERBS = {
     "tidy": [KEY],
     "backup": [KEY, UNIT],
     "data-paths": [KEY, UNIT],
+    "preflight": [KEY, UNIT, PACKAGE, VERSION],
+    "rehearse-rollback": [KEY, UNIT],
     "revert": [KEY, UNIT],
     "revertible": [KEY, UNIT],
     "finish": [KEY, UNIT],
@@ -179,9 +181,9 @@ async def test_an_old_agent_that_sudo_alone_allows_is_named():
                 raise DriverError("sudo on h1 refuses a command")
             return await super().as_root(argv, **rest)
 
-    with pytest.raises(DriverError, match="belongs to another version of Shardlift") as error:
+    with pytest.raises(DriverError, match="is too old to work with this version") as error:
         await HostAgent(Strict(version="digest\tprevious\n")).process(UNIT)
-    assert "shardlift host sudoers" in str(error.value.remedy)
+    assert "shardlift host agent" in str(error.value.remedy)
     with pytest.raises(DriverError, match="sudo on h1 refuses"):
         await HostAgent(Strict()).process(UNIT)
 

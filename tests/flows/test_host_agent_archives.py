@@ -43,7 +43,9 @@ def host() -> Iterator[AgentShell]:
 
 
 def switch(host: AgentShell, version: str) -> str:
-    return host.run(f"{HERE} version={version}; switch_archive")
+    return host.run(
+        f"{HERE} version={version}; archive_preflight; archive_{'restore' if version == OLD else 'install'}"
+    )
 
 
 def test_the_programs_change_and_the_files_of_the_node_stay(host: AgentShell) -> None:
@@ -75,7 +77,7 @@ def test_the_file_of_the_node_is_not_that_of_the_release(host: AgentShell) -> No
 
 
 def test_a_return_needs_the_backup_and_the_old_programs(host: AgentShell) -> None:
-    ask = f"{HERE} describe() {{ :; }}; revertible"
+    ask = f"{HERE} describe() {{ :; }}; version={OLD}; revertible; preflight"
     assert switch(host, NEW) == ""
     assert "the backup that the upgrade has made of es.service is gone" in host.run(ask)
     assert host.run(f"{HERE} : >$task/$unit/config.tar; {ask}") == ""

@@ -84,7 +84,7 @@ def test_it_waits_while_another_dnf_runs(host: AgentShell) -> None:
 def test_a_lock_that_stays_is_the_cause_and_not_the_source(host: AgentShell) -> None:
     host.program("dnf", LOCKED_DNF)
     host.write("locks", "1\n2\n3\n")
-    said = host.run(f'{HERE} LOCK_SECONDS=0; refresh; source_problem "$output"')
+    said = host.run(f'{HERE} LOCK_SECONDS=0; rpm_refresh; source_problem "$output"')
     assert "another package manager is running: " in said
     assert "(process " in said
     assert (host.folder / "locks").read_text() == "2\n3\n", "it waits only once"
@@ -98,9 +98,9 @@ def test_dnf_also_downloads_the_installed_version(host: AgentShell) -> None:
 
 
 def test_dnf5_offers_each_version(fedora: AgentShell) -> None:
-    assert fedora.run(f'{HERE} refresh; source_problem "$output"; offered').split() == ["2.19.4", "3.4.0"]
+    assert fedora.run(f'{HERE} rpm_refresh; source_problem "$output"; offered').split() == ["2.19.4", "3.4.0"]
     fedora.write("dead", "")
-    assert "cannot reach its package source" in fedora.run(f'{HERE} refresh; source_problem "$output"')
+    assert "cannot reach its package source" in fedora.run(f'{HERE} rpm_refresh; source_problem "$output"')
 
 
 @pytest.mark.parametrize(
@@ -118,7 +118,6 @@ def test_a_package_from_dnf5_needs_a_signature_that_the_host_trusts(
 
 def test_the_version_lock_of_dnf5_follows_the_upgrade(fedora: AgentShell) -> None:
     locks = fedora.write("versionlock.toml", LOCKS)
-    fedora.write("held", "2.19.4")
-    assert fedora.run(f"{HERE} task=$HOST; is_held && hold_again && echo held") == "held\n"
+    assert fedora.run(f"{HERE} rpm_is_held && rpm_move_hold 2.19.4 && echo held") == "held\n"
     assert locks.read_text() == LOCKS.replace("2.19.4", "3.4.0", 1)
-    assert fedora.run(f"{HERE} package=elasticsearch; is_held && echo held") == ""
+    assert fedora.run(f"{HERE} package=elasticsearch; rpm_is_held && echo held") == ""

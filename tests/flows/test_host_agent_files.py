@@ -9,7 +9,8 @@ import pytest
 from tests.support.hosts.agent_shell import AgentShell, agent_shell
 
 HERE = """
-kind='deb opensearch' product=opensearch package=opensearch version=3.4.0 prefix=OPENSEARCH unit=opensearch.service
+kind='deb opensearch' format=deb product=opensearch package=opensearch version=3.4.0 prefix=OPENSEARCH
+unit=opensearch.service
 home=$HOST/engine conf=$HOST/config key=task-1 task=$STATE/tasks/task-1 REHEARSAL=$HOST/rehearsal
 mkdir -p $task/$unit; : >$task/$unit/config.tar
 """
@@ -57,7 +58,7 @@ def test_plugins_that_people_have_removed_stay_away(host: AgentShell) -> None:
     assert host.run(f"{HERE} removed_plugins | tee $task/$unit/removed").split() == ["opensearch-security"]
     for name in [*names, "opensearch-ltr"]:  # the last one is new in this release
         host.write(PLUGIN.format(name), "version=3.4.0.0\n")
-    assert host.run(f"{HERE} : >$task/$unit/plugins; replace_plugins; ls $home/plugins").split() == [
+    assert host.run(f"{HERE} : >$task/$unit/plugins; replace_plugins $home; ls $home/plugins").split() == [
         "opensearch-knn",
         "opensearch-ltr",
     ]
@@ -73,7 +74,7 @@ def test_a_plugin_that_has_become_a_part_of_the_engine_is_removed(host: AgentShe
     script = f"""{HERE} package=elasticsearch version={version}
     fail() {{ echo "$1"; exit; }}
     cp $HOST/plugins $task/$unit/plugins; echo 7.17.28 >$task/$unit/version
-    (replace_plugins); ls $home/plugins"""
+    (replace_plugins $home); ls $home/plugins"""
     printed = host.run(script)
     assert (refusal in printed, bool(printed)) == (True, bool(refusal))
 

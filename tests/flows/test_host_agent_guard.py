@@ -58,7 +58,7 @@ def test_another_program_cannot_start_a_stopped_engine(host: AgentShell) -> None
 
 def test_if_the_installation_cannot_begin_the_old_version_may_start(host: AgentShell) -> None:
     saved = "mkdir -p $task/$unit; echo 2.19.4 >$task/$unit/version; : >$task/$unit/config.tar"
-    said = host.run(f"{HERE} stop; {saved}; (install_package); {PUPPET}")
+    said = host.run(f"{HERE} stop; {saved}; (start_installation); {PUPPET}")
     assert "3.4.0 is not staged on this host" in said
     assert state(host) == "active"
 

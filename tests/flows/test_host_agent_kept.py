@@ -44,6 +44,12 @@ MOVES = """
 left=$(cat "$HOST/moves"); test "$left" -gt 0 || { kill -9 $AGENT; exit 1; }
 echo $((left - 1)) >"$HOST/moves"; exec /bin/mv "$@"
 """
+# It dies before each rename that it has not tried before.
+EACH_MOVE = """
+move=$(echo "$PWD $*" | sed 's/newer[.][A-Za-z0-9]*//')
+grep -qsxF -- "$move" "$HOST/tried" || { echo "$move" >>"$HOST/tried"; kill -9 $AGENT; exit 1; }
+exec /bin/mv "$@"
+"""
 
 
 def ask(host: AgentShell, verb: str, *words: str) -> str:
@@ -114,14 +120,27 @@ def test_a_return_destroys_nothing_that_is_not_the_engines(host: AgentShell) -> 
     before = keep(host)
     upgrade(host)
     newer = {"one/backups/index-1": "snapshot", "engine/config/notes": "mine"}
-    read = {"engine/config/certs/node.pem": "renewed", "engine/config/jvm.options.d/new.options": "-XX:+New"}
-    for name, text in (newer | read).items():
+    newer["engine/config/certs/node.pem"] = "renewed"
+    for name, text in (newer | {"engine/config/jvm.options.d/new.options": "-XX:+New"}).items():
         host.write(name, text)
     assert ask(host, "return", FIRST) + ask(host, "free") == "changed\tyes\n"
-    assert files(host) == before | newer | {f"{name}.newer": text for name, text in read.items()}
+    assert files(host) == before | newer
+    replaced = {Path(name).name: text for name, text in files(host, "replaced").items()}
+    assert replaced == {"new.options": "-XX:+New", "elasticsearch.keystore": "8"}
+
+
+def test_caches_are_left_out_and_the_copies_are_counted_before_the_stop(host: AgentShell) -> None:
+    host.program("df", "echo; echo disk 9 9 64 50% /")
+    for name in ("nodes/0/cache/u/0/block", f"{SHARD}/snapshot_cache/u/part", "nodes/0/shared_snapshot_cache"):
+        host.write(f"one/{name}", "x" * 100_000)
+    keep(host)
+    assert ask(host, "untouched") == "untouched\tyes\n"
+    host.write(f"one/{SHARD}/translog/translog-2.tlog", "x" * 100_000)
+    assert "too full: the rollback data needs" in ask(host, "keepable")
 
 
 def test_an_archive_gets_its_link_back_even_if_someone_has_deleted_its_folder(host: AgentShell) -> None:
+    host.program("chown", "true")
     host.write("settings", f"Environment=ES_PATH_CONF={host.folder}/config\n")
     host.program("systemctl", f"{SYSTEMCTL} cat $HOST/settings")
     host.run("cd $HOST; mv engine/config .; mv engine elasticsearch-7.17.0; ln -s elasticsearch-7.17.0 engine")
@@ -135,16 +154,14 @@ def test_an_archive_gets_its_link_back_even_if_someone_has_deleted_its_folder(ho
 def test_a_host_may_die_at_any_point_of_the_return(host: AgentShell) -> None:
     before = keep(host)
     upgrade(host)
-    host.program("mv", MOVES)
+    host.program("mv", EACH_MOVE)
     upgraded, guard = files(host), host.folder / "units/es.service.d/shardlift-installs.conf"
     for moves in range(40):
-        host.write("moves", str(moves), 0o666)
         if "changed" in ask(host, "return", FIRST):
             break
         if files(host) != upgraded:
             assert guard.exists()
             assert "is not complete" in ask(host, ("start", "free")[moves % 2])
-    host.write("moves", "99")
     assert (moves > 12, files(host)) == (True, before)
     assert "newer" in files(host, f"disk/{KEPT}").values()
     assert ask(host, "tidy") == ask(host, "verify") == ""
@@ -246,7 +263,7 @@ def test_a_full_disk_leaves_no_tree_and_no_half_return(host: AgentShell) -> None
         upgrade(host)
         host.run(fill)
         upgraded = files(host)
-        assert "is too full to bring back the data" in ask(host, "return", FIRST)
+        assert "is too full: the rollback needs" in ask(host, "return", FIRST)
         assert files(host) == upgraded
         os.truncate(disk / "ballast", 0)
         assert ask(host, "return", FIRST) == "changed\tyes\n"

@@ -12,7 +12,7 @@ from tests.support.hosts.agent_shell import AgentShell, agent_shell
 
 CACHE = "xpack.searchable.snapshot.shared_cache.size"
 DESCRIBED = """
-describe() { home=$HOST/engine conf=$HOST/etc kind='deb opensearch' product=opensearch; }
+describe() { home=$HOST/engine conf=$HOST/etc kind='deb opensearch' format=deb product=opensearch; }
 describe_folders() { describe; }
 need_stopped() { :; }
 as_engine() { "$@"; }
@@ -107,7 +107,7 @@ def test_the_lock_of_dnf_comes_with_the_node_and_goes_with_an_abort(host: AgentS
     host.program(dnf, "")
     (host.folder / "bin/dnf").symlink_to(dnf)
     start = f"{SPARE} format=rpm kind='rpm opensearch' VERSION_LOCKS=\"$HOST/locks/dnf-3 $HOST/locks/dnf5\"\n"
-    locks = host.run(f"{start} hold && is_held && cat $HOST/locks/{dnf}")
+    locks = host.run(f"{start} hold_package && rpm_is_held && cat $HOST/locks/{dnf}")
     if dnf == "dnf5":
         condition = {"key": "evr", "comparator": "=", "value": "2.19.4-1"}
         assert tomllib.loads(locks) == {
@@ -116,7 +116,7 @@ def test_the_lock_of_dnf_comes_with_the_node_and_goes_with_an_abort(host: AgentS
         }
     else:
         assert locks == "opensearch-0:2.19.4-1.*\n"
-    assert host.run(f"{start} unhold; ls $HOST/locks") == ""
+    assert host.run(f"{start} rpm_unhold; ls $HOST/locks") == ""
 
 
 def test_a_link_of_another_user_leads_to_no_folder_of_root(host: AgentShell) -> None:

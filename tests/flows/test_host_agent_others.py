@@ -18,7 +18,7 @@ cat*) for last; do :; done; cat "$HOST/timers/$last" ;;
 esac
 """
 LOOK = """
-kind='deb opensearch' product=opensearch unit=opensearch.service
+kind='deb opensearch' format=deb product=opensearch unit=opensearch.service
 CONFIGURED=$HOST/configured CRON=$HOST/cron SOURCES=$HOST/sources
 interference | cut -f 2
 """

@@ -11,7 +11,7 @@ from tests.support.hosts.agent_shell import AgentShell, agent_shell
 UNIT, DROP_IN = "units/opensearch.service", "units/opensearch.service.d/slow.conf"
 GUARD, ENVIRONMENT = "units/opensearch.service.d/shardlift-installs.conf", "default/opensearch"
 HERE = f"""
-kind='rpm opensearch' product=opensearch version=3.4.0 prefix=OPENSEARCH home=/usr/share/opensearch
+kind='rpm opensearch' format=rpm product=opensearch version=3.4.0 prefix=OPENSEARCH home=/usr/share/opensearch
 unit=opensearch.service conf=$HOST/config UNITS=$HOST/units REHEARSAL=$HOST/rehearsal binds=
 seen="FragmentPath=$HOST/{UNIT}
 DropInPaths=$HOST/{DROP_IN} $HOST/{GUARD}"

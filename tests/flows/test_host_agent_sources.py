@@ -61,7 +61,7 @@ def test_a_source_that_elastic_s_manual_leaves_disabled_counts(host: AgentShell)
 def test_a_disabled_source_that_does_not_answer_hides_no_other(host: AgentShell) -> None:
     host.write("dead-mirror", "")
     assert host.run(f"{LOOK} offered").split() == ["8.19.0", "9.2.4"]
-    assert "repo 'mirror'" in host.run(f'{LOOK} refresh; source_problem "$output"'), (
+    assert "repo 'mirror'" in host.run(f'{LOOK} rpm_refresh; source_problem "$output"'), (
         "it may be the one that people need"
     )
 
@@ -88,11 +88,11 @@ def test_a_source_of_apt_that_is_rejected_counts_alone(host: AgentShell) -> None
     """Debian 13 rejects the key of an old source, while the one with the target works."""
     host.program("apt-cache", APT)
     look = f'format=deb package=opensearch output="{REJECTED}"\n'
-    assert host.run(f'{look} broken=$(broken_sources "$output"); offered').split() == ["3.4.0"]
+    assert host.run(f'{look} offered "$output"').split() == ["3.4.0"]
     assert "does not trust the signature" in host.run(f'{look} source_problem "$output"')
 
 
 def test_a_host_without_apt_and_dnf_says_so(host: AgentShell) -> None:
     """It is a SUSE server, for example."""
     (host.folder / "bin/dnf").unlink()
-    assert "has neither apt nor dnf" in host.run(f'{LOOK} refresh; source_problem "$output"')
+    assert "has neither apt nor dnf" in host.run(f'{LOOK} rpm_refresh; source_problem "$output"')

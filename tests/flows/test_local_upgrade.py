@@ -35,7 +35,7 @@ async def edit(host: FakeHost) -> None:
         (config / path).chmod(mode)  # whatever the umask, the engine can read them
     with (config / "opensearch.yml").open("a") as yml:
         yml.write("node.roles: [master]  # ours\ngateway.expected_nodes: 3\nindices.recovery.max_bytes_per_sec: 1mb\n")
-    (host.root / "data" / "shard").write_text("rows")
+    (host.root / "data" / "indices").write_text("rows")
 
 
 async def test_create_adapts_the_configuration_to_the_node(host: FakeHost) -> None:
@@ -77,7 +77,7 @@ async def test_restore_keeps_peoples_changes_and_takes_all_other_files_from_the_
     assert len(restored.translated) == 1
     assert "gateway.expected_nodes" in restored.translated[0]
     assert set(restored.kept) == {"jvm.options", "jvm.options.d/own.options", "opensearch.keystore"}
-    assert (host.root / "data" / "shard").read_text() == "rows"
+    assert (host.root / "data" / "indices").read_text() == "rows"
     again = await host.driver.restore(host.node, host.target, key=KEY)
     assert (again.already, again.translated, again.kept) == (True, restored.translated, restored.kept)
 
@@ -211,10 +211,10 @@ async def test_restore_without_a_backup_is_refused(host: FakeHost) -> None:
 
 async def test_fresh_data_is_set_aside_once_and_discarded_on_demand(host: FakeHost) -> None:
     await host.create()
-    (host.root / "data" / "shard").write_text("rows")
+    (host.root / "data" / "indices").write_text("rows")
     assert await host.driver.switch(host.node, host.target, key=KEY, fresh_data=True)
     assert list((host.root / "data").iterdir()) == []
-    assert (host.root / f"data.{KEY}" / "shard").read_text() == "rows"
+    assert (host.root / f"data.{KEY}" / "indices").read_text() == "rows"
     (host.root / "data" / "new").write_text("moved in")
     assert not await host.driver.switch(host.node, host.target, key=KEY, fresh_data=True)
     await host.driver.discard(host.node, key=KEY)
@@ -241,17 +241,17 @@ async def test_a_data_folder_is_handed_over_once(host: FakeHost) -> None:
     await host.create()
     await host.driver.create(spare, host.target, seeds=(host.node,), heap_mib=256)
     folder = host.root.parent / "spare"
-    (folder / "data" / "shard").write_text("rows")
-    (host.root / "data" / "old").write_text("older rows")
+    (folder / "data" / "indices").write_text("rows")
+    (host.root / "data" / "nodes").write_text("older rows")
     with pytest.raises(DriverError, match="not empty"):
         await host.driver.hand_over(spare, host.node, key=KEY)
     assert await host.driver.switch(host.node, host.target, key=KEY, fresh_data=True)
     assert await host.driver.hand_over(spare, host.node, key=KEY)
-    assert (host.root / "data" / "shard").read_text() == "rows"
+    assert (host.root / "data" / "indices").read_text() == "rows"
     assert list((folder / "data").iterdir()) == []
     (folder / "data" / "other").write_text("of a later life")
     assert not await host.driver.hand_over(spare, host.node, key=KEY)
-    assert sorted(path.name for path in (host.root / "data").iterdir()) == ["shard"]
+    assert sorted(path.name for path in (host.root / "data").iterdir()) == ["indices"]
     assert (host.root / "host.log").read_text().count('"hand over"') == 1
 
 
@@ -260,14 +260,14 @@ async def test_data_of_a_start_between_switch_and_hand_over_is_kept(host: FakeHo
     spare = replace(host.node, name="spare")
     await host.create()
     await host.driver.create(spare, host.target, seeds=(host.node,), heap_mib=256)
-    (host.root.parent / "spare" / "data" / "shard").write_text("rows")
-    (host.root / "data" / "old").write_text("older rows")
+    (host.root.parent / "spare" / "data" / "indices").write_text("rows")
+    (host.root / "data" / "nodes").write_text("older rows")
     await host.driver.switch(host.node, host.target, key=KEY, fresh_data=True)
     lock, user = host.root / "data" / "node.lock", (host.root / "data").stat()
     lock.touch()
     os.chown(lock, user.st_uid, user.st_gid)
     assert await host.driver.hand_over(spare, host.node, key=KEY)
-    assert [path.name for path in (host.root / "data").iterdir()] == ["shard"]
+    assert [path.name for path in (host.root / "data").iterdir()] == ["indices"]
     assert sorted(path.name for one in host.root.glob("data.*") for path in one.iterdir()) == ["node.lock", "old"]
     await host.driver.discard(host.node, key=KEY)
     assert not list(host.root.glob("data.*"))
@@ -280,13 +280,13 @@ async def test_a_hand_over_continues_after_a_crash(host: FakeHost, done: str) ->
     await host.create()
     await host.driver.create(spare, host.target, seeds=(host.node,), heap_mib=256)
     folder = host.root.parent / "spare"
-    (folder / "data" / "shard").write_text("rows")
+    (folder / "data" / "indices").write_text("rows")
     await host.driver.switch(host.node, host.target, key=KEY, fresh_data=True)
     (host.root / "data").rmdir()
     if done == "renamed":
         (folder / "data").rename(host.root / "data")
     assert await host.driver.hand_over(spare, host.node, key=KEY)
-    assert (host.root / "data" / "shard").read_text() == "rows"
+    assert (host.root / "data" / "indices").read_text() == "rows"
     assert list((folder / "data").iterdir()) == []
 
 
@@ -353,3 +353,12 @@ async def test_a_rejected_canary_gets_its_old_files_and_an_empty_disk(host: Fake
     after = {name: text for name, text in host.tree().items() if name.startswith(("config/", "engine"))}
     assert after == before | {"config/node.pem": "renewed"}
     assert [path.parent.name for path in host.root.glob("data*/*")] == ["data.rejection"]
+
+
+async def test_other_files_in_the_data_directory_survive_when_the_node_is_emptied(host: FakeHost) -> None:
+    await host.create()
+    for name in ("indices", "java_pid1.hprof"):
+        (host.root / "data" / name).write_text("rows")
+    await host.driver.switch(host.node, host.target, key=KEY, fresh_data=True)
+    await host.driver.discard(host.node, key=KEY)
+    assert [*host.root.glob("data*/*")] == [host.root / "data/java_pid1.hprof"]

@@ -72,6 +72,7 @@ def _find_libatomic() -> str | None:
 
 git = Program("Git", "git", _on_path("git"))
 go = Program("Go", "golang-go", _on_path("go"))
+shellcheck = Program("ShellCheck", "shellcheck", _on_path("shellcheck"))
 haproxy = Program("HAProxy", "haproxy", _on_path("haproxy"))
 libatomic = Program("libatomic for Playwright", "libatomic1", _find_libatomic)
 node = Program("Node.js", "nodejs npm", lambda: _on_path("npm")() and _on_path("node")())

@@ -230,6 +230,14 @@ class Driver(Hosts):
         """Leave these lines where a person finds them who wonders why the stopped node does not start."""
         return
 
+    async def check_installation(self, node: Node, image: Image, *, key: str) -> None:
+        """Raise DriverError if `switch` could not begin: a package lock, or a full disk. Call it before the stop."""
+        return
+
+    async def is_unchanged(self, node: Node, *, key: str) -> bool:
+        """Return whether a failed `switch` has certainly left the node's release as it was, and is over."""
+        return await self.current_image(node) == node.image_id
+
     async def confirm_data_paths(self, node: Node, *, key: str, node_id: str) -> None:
         """Raise DriverError unless the node's data paths are proven and can be emptied. Call it before the stop.
 

@@ -128,19 +128,22 @@ class _Opened:
         return content
 
 
+def is_gzip(path: Path) -> bool:
+    with path.open("rb") as file:
+        return file.read(2) == b"\x1f\x8b"
+
+
 @contextmanager
 def _opened(path: Path) -> Iterator[_Opened]:
     """Open the archive. Raises DriverError with the file's name if it is damaged or hostile."""
     try:
         with path.open("rb") as file:
-            compressed = file.read(2) == b"\x1f\x8b"
-            file.seek(0)
             if zipfile.is_zipfile(path):
                 meter = _Metered(file)
                 with zipfile.ZipFile(cast("IO[bytes]", meter)) as source:
                     yield _Opened(source, meter)
                 return
-            with gzip.GzipFile(fileobj=file) if compressed else file as plain:
+            with gzip.GzipFile(fileobj=file) if is_gzip(path) else file as plain:
                 meter = _Metered(cast("IO[bytes]", plain))
                 with tarfile.TarFile(fileobj=cast("IO[bytes]", meter)) as tar:
                     yield _Opened(tar, meter)

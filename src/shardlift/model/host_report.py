@@ -32,7 +32,8 @@ class Rehearsal:
 
     `metadata`: the copy had the node's metadata. `unchecked`: why nobody knows whether the target accepts that.
     `refuses_metadata`: the target starts only without it. `start_s`: how long the copy needed, None if it did not
-    start. `start_limit_s`: how long the target's unit waits for a start, None without a limit.
+    start. `start_limit_s`: how long the target's unit waits for a start, None without a limit. `tls_failed`: the copy
+    does not count as started because of a certificate.
     """
 
     starts: bool | None
@@ -47,6 +48,7 @@ class Rehearsal:
     refuses_metadata: bool = False
     start_s: float | None = None
     start_limit_s: float | None = None
+    tls_failed: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +78,8 @@ class HostReport:
     answer, oldest first. `ahead_s`: how far the clock of the host is ahead of Shardlift's.
     `sendable`: versions with the file that Shardlift can send for them: deb, rpm, tar or the name of a plugin.
     `rehearsal`: None if nobody asked for one. `untried`: files that have changed since the engine's last start.
+    `linked`: settings files that are symbolic links. `package_lock`: the process that has locked the package database.
+    `cannot_empty`: cause and remedy if the agent would refuse to empty the node.
 
     A report for a restart has only what a start meets. `transport_certificates`: the files with which the node proves
     itself to others. `scripted`: an operator's script runs before the start, and may repair anything. `unasked`: why
@@ -111,3 +115,6 @@ class HostReport:
     scripted: bool = False
     unasked: str = ""
     unit: str = ""
+    linked: tuple[str, ...] = ()
+    package_lock: str = ""
+    cannot_empty: tuple[str, str] | None = None

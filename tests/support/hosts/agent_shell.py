@@ -40,7 +40,7 @@ class AgentShell:
     def run(self, script: str) -> str:
         """Return what the script prints. It knows the folder as $HOST, and may call each function of the agent."""
         before = f"HOST={self.folder} PATH={self.folder}/bin:$PATH STATE={self.folder}/state PACKAGES=$STATE/packages\n"
-        before += "export HOST\nuser=root group=root\n"
+        before += "export HOST\nuser=root group=root KEPT=$HOST/kept REPLACED=$HOST/replaced\n"
         file = self.write("agent", f"{self._start}\n{before}{script}\n")
         user = {"user": _NOBODY, "group": _NOBODY, "extra_groups": []} if os.geteuid() == 0 else {}
         ended = subprocess.run(

@@ -14,6 +14,7 @@ from shardlift.cli.display.output import AsJson, print_json, print_table
 from shardlift.cli.options.common import ClusterRef
 from shardlift.errors import UsageError
 from shardlift.hosts.agent import systemd as agent
+from shardlift.hosts.agent.compatibility import AGENT, install_command
 from shardlift.text.printed import command
 
 app = typer.Typer(no_args_is_help=True)
@@ -68,10 +69,10 @@ def sudoers(
         raise UsageError(
             f"{user!r} is not the name of a user", field="user", value=user, remedy="name a user such as ops"
         )
-    line = f"{user} ALL=(root) NOPASSWD: {agent.AGENT}"
+    line = f"{user} ALL=(root) NOPASSWD: {AGENT}"
     commands = (
-        _install("shardlift host agent", "shardlift-host", 755, agent.AGENT),
-        _install(command("shardlift host sudoers --user {}", user), "shardlift", 440, _SUDOERS),
+        install_command("shardlift host agent", "shardlift-host", 755, AGENT),
+        install_command(command("shardlift host sudoers --user {}", user), "shardlift", 440, _SUDOERS),
     )
     if as_json:
         print_json({"line": line, "commands": commands})
@@ -85,16 +86,10 @@ def sudoers(
     typer.echo(line)
 
 
-def _install(source: str, name: str, mode: int, path: str) -> str:
-    """Return a command that also works where sudo wants a password. `source` prints the file."""
-    copy = command("sudo install -o root -g root -m {} {} {} && rm {}", mode, name, path, name)
-    return source + command(" >{} && scp {} HOST: && ssh -t HOST {}", name, name, copy)
-
-
 @app.command("agent")
 def agent_program(*, as_json: AsJson = False) -> None:
     """Print the host agent: the one program that Shardlift runs as root on a host."""
     if as_json:
-        print_json({"path": agent.AGENT, "sha256": agent.digest(), "program": agent.program().decode()})
+        print_json({"path": AGENT, "sha256": agent.digest(), "program": agent.program().decode()})
     else:
         sys.stdout.write(agent.program().decode())

@@ -15,6 +15,8 @@ from shardlift.model import Node, SubStep, TaskKind
 from shardlift.text.printed import command
 from shardlift.text.readable import some
 
+_RESTARTED = "all nodes run again as before; a retry begins anew"
+
 
 @dataclass(frozen=True, slots=True)
 class AfterFailure:
@@ -36,10 +38,26 @@ async def after_failure(downtime: Downtime, ctx: StepContext) -> AfterFailure:
         downtime.rows[name, SubStep.SAFETY_CHECK].evidence.get(RAN) for name in task.total
     )
     if ran and not downtime.changed and not downtime.done(SubStep.PLUGIN_INSTALLATION):
-        return AfterFailure(await _start_again(downtime, ctx))
+        return AfterFailure(await _start_again(downtime, ctx) or (_RESTARTED,))
     if task.kind is not TaskKind.UPGRADING:
         return AfterFailure()
-    if task.plan.keeps is None or not await downtime.journal.kept():
+    if await _is_unchanged(downtime, ctx) and not await _start_again(downtime, ctx):
+        await downtime.journal.give_up_kept()
+        return AfterFailure((_RESTARTED,))
+    return await _decide_rollback(downtime, ctx)
+
+
+async def _is_unchanged(downtime: Downtime, ctx: StepContext) -> bool:
+    """Whether the installation has failed on every host before it changed anything."""
+    if downtime.done(SubStep.NODE_REPLACEMENT):
+        return False
+    with suppress(DriverError):
+        return all(await on_each(downtime.nodes, lambda node: ctx.driver.is_unchanged(node, key=ctx.task_id)))
+    return False
+
+
+async def _decide_rollback(downtime: Downtime, ctx: StepContext) -> AfterFailure:
+    if downtime.task.plan.keeps is None or not await downtime.journal.kept():
         return AfterFailure(("no files are kept, so only a snapshot leads back to the old version",))
     try:
         why = await _why_not_back(downtime, ctx)
@@ -81,7 +99,7 @@ async def _has_master(ctx: StepContext) -> bool:
 
 
 async def _start_again(downtime: Downtime, ctx: StepContext) -> tuple[str, ...]:
-    """Start the nodes with the release that they have had all the time."""
+    """Start the nodes with the release that they have had all the time. Return the problems."""
     nodes = downtime.nodes
     if problems := await _start(ctx, nodes):
         return problems
@@ -93,7 +111,7 @@ async def _start_again(downtime: Downtime, ctx: StepContext) -> tuple[str, ...]:
         if not missing:
             for node in nodes:
                 await downtime.journal.returned(ctx.task_id, node.name)
-            return ("all nodes run again as before; a retry begins anew",)
+            return ()
         with suppress(DriverError):
             if len(await downtime.running()) < len(nodes):
                 break

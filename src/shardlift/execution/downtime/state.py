@@ -44,7 +44,9 @@ class Downtime:
     @property
     def changed(self) -> bool:
         """Whether a node may have another release than before. From then on, the task cannot simply begin again."""
-        return self.task.kind is not TaskKind.REBOOTING and self.begun(SubStep.NODE_REPLACEMENT) is not None
+        # If the nodes have started again unchanged, only the failed sub-step is left.
+        steps = SubStep.NODE_SHUTDOWN, SubStep.NODE_REPLACEMENT
+        return self.task.kind is not TaskKind.REBOOTING and all(map(self.begun, steps))
 
     @property
     def must_finish(self) -> bool:
@@ -97,7 +99,8 @@ class Downtime:
 
     async def resume(self) -> None:
         """Reopen the sub-steps whose results hold no more, because someone has started a node or freed the files."""
-        if self.begun(SubStep.NODE_SHUTDOWN) and not self.begun(SubStep.DATA_MIGRATION):
+        stopped_at = self.begun(SubStep.NODE_SHUTDOWN) or self.begun(SubStep.NODE_REPLACEMENT)
+        if stopped_at and not self.begun(SubStep.DATA_MIGRATION):
             await self._begin_anew()
         if self.task.policy.operated or not self.done(SubStep.DATA_MIGRATION):
             return

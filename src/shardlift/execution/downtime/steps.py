@@ -147,6 +147,7 @@ class DowntimeSteps:
 
     async def _check_again(self, ctx: StepContext) -> None:
         if not self._checked:
+            await on_each(self._downtime.nodes, lambda node: require_means(replace(ctx, node=node)))
             await self._safety_check(ctx)
             for node in self._downtime.nodes:  # the load balancer may have restarted, and forgotten our changes
                 await traffic_removal(replace(ctx, node=node))

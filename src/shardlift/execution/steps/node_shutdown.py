@@ -28,11 +28,13 @@ async def node_shutdown(ctx: StepContext) -> Outcome:
 
 
 async def require_means(ctx: StepContext) -> None:
-    """Make sure of the script and the image while the node still runs. Someone may have removed them meanwhile."""
+    """Check the script, the image, the package lock and the disk space while the node still runs."""
     if ctx.policy.script:
         script_of(ctx.policy.script)  # raises an error if it cannot be read
-    if ctx.replaced and not ctx.policy.operated and not await ctx.hosts.image_ready(ctx.image, ctx.node):
-        await ctx.hosts.prepare(ctx.image)
+    if ctx.replaced and not ctx.policy.operated:
+        if not await ctx.hosts.image_ready(ctx.image, ctx.node):
+            await ctx.hosts.prepare(ctx.image)
+        await ctx.driver.check_installation(ctx.node, ctx.image, key=ctx.task_id)
 
 
 async def _require_may_stop(ctx: StepContext) -> None:

@@ -4,22 +4,21 @@ from __future__ import annotations
 
 import asyncio
 from abc import abstractmethod
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.node import NodeAgent, UnitState, now_s
-from shardlift.hosts.configuration.change import Change, decoded
+from shardlift.hosts.configuration.change import Change
 from shardlift.hosts.configuration.moved_settings import without_bootstrap
 from shardlift.hosts.configuration.yaml_settings import SettingsFile
 from shardlift.hosts.protocol import Backup, Driver, ProcessSeen, Restored, Stopped
 from shardlift.hosts.ssh.scripts import forget_script, run_script
-from shardlift.model import EngineKind, Node, PluginSeen
+from shardlift.model import Image, Node, PluginSeen
 from shardlift.system.program import Ended
 
 LOOK_S = 0.2
 _KILLED_S = 10.0
 _SCRIPT_END = 'cat "$HOME/.cache/shardlift/$1/ended"'  # its exit code and its seconds, as `run_script` leaves them
-_SETTINGS = frozenset(f"{engine}.yml" for engine in EngineKind)
 _ENDED = (UnitState.STOPPED, UnitState.FAILED)
 
 
@@ -77,20 +76,13 @@ class AgentDriver(Driver):
                 await asyncio.to_thread(SettingsFile, own, name)
         return await self.agent(node).backup(key, self.unit(node))
 
-    async def put_back(self, node: Node, names: Iterable[str], *, upgrade: str, key: str) -> Restored:
-        """Give a node that returns empty these files of the backup `upgrade`. Links and missing files stay."""
-        agent, unit, changes = self.agent(node), self.unit(node), list[Change]()
-        for name in names:
-            present = await self.read(node, name) or b""
-            wanted = await agent.saved(upgrade, unit, name) or present  # a link has no content in a backup
-            if name in _SETTINGS and wanted:
-                empty = without_bootstrap(wanted, name)
-                wanted = empty.content if empty.diff else wanted
-                changes.append(Change.of(name, decoded(present), decoded(wanted), empty.notes))
-            if wanted != present:
-                await agent.write(key, unit, name, wanted)
-        notes = tuple(note for change in changes for note in change.notes)
-        return Restored(already=False, translated=notes, kept=(), diffs=tuple(one.diff for one in changes if one.diff))
+    async def remove_bootstrap(self, node: Node, image: Image, *, key: str) -> list[Change]:
+        """Remove the initial masters from the settings of a node that starts empty, and return the change, if any."""
+        file = f"{image.engine}.yml"
+        change = without_bootstrap(await self.read(node, file) or b"", file)
+        if change.diff:
+            await self.agent(node).write(key, self.unit(node), file, change.content)
+        return [change] if change.diff else []
 
     async def plugins(self, node: Node) -> tuple[PluginSeen, ...]:
         return await self.agent(node).plugins(self.unit(node))
@@ -112,3 +104,8 @@ class AgentDriver(Driver):
 
     async def discard(self, node: Node, *, key: str) -> None:
         await forget_script(self.agent(node), f"{key}-{node.id}")
+
+
+def summarize_changes(changes: Sequence[Change], kept: tuple[str, ...] = ()) -> Restored:
+    notes = tuple(note for change in changes for note in change.notes)
+    return Restored(already=False, translated=notes, kept=kept, diffs=tuple(one.diff for one in changes if one.diff))

@@ -60,6 +60,9 @@ class AgentKeeper(AgentDriver, Keeper):
         await self._kept("free", key, node)
 
     async def _kept(self, verb: str, key: str, node: Node, *words: str) -> Answer:
-        """Run a verb. Its key also names the node, so no node ever gets the files of another."""
-        own = f"{path_part(key, 'key')}-{hashlib.sha256(node.id.encode()).hexdigest()[:8]}"
-        return await self.agent(node).ask(verb, own, self.unit(node), *words, timeout_s=_WORKED_S)
+        return await self.agent(node).ask(verb, rollback_key(key, node), self.unit(node), *words, timeout_s=_WORKED_S)
+
+
+def rollback_key(key: str, node: Node) -> str:
+    """Return the key of a node's rollback data. It includes the node, so no node ever gets the files of another."""
+    return f"{path_part(key, 'key')}-{hashlib.sha256(node.id.encode()).hexdigest()[:8]}"

@@ -7,12 +7,20 @@ import re
 import tarfile
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import cache
 from io import BytesIO
 
 from shardlift.errors import DriverError
+from shardlift.hosts.agent.compatibility import (
+    AGENT,
+    OPTIONAL_VERBS,
+    PROTOCOL,
+    REQUIREMENTS,
+    OutdatedAgentError,
+    read_protocol,
+)
 from shardlift.hosts.agent.moves import MoveAgent
 from shardlift.hosts.agent.node import CAUSE, Answer, joined, number, with_tool_error
 from shardlift.hosts.protocol import Completed, Host, HostUnreachableError
@@ -20,14 +28,14 @@ from shardlift.model import HostReport, Installed, Rehearsal
 from shardlift.model.host_report import PasswordSource
 from shardlift.text.printed import printable
 
-AGENT = "/usr/local/sbin/shardlift-host"
 PART_BYTES = 16 * 1024**2  # as in shell/files.sh
 _REHEARSED_S = 660.0  # the agent waits 300 s for another one, unpacks a package, and gives up after 240 s
 # /run belongs to root, and is empty after a reboot.
 _UPLOAD = """umask 077 && mkdir -p "${1%/*}" && cat >"$1.new" || exit
 test "$(sha256sum <"$1.new" | cut -c 1-64)" = "$2" && mv "$1.new" "$1" || exit 1"""
-_PARTS = """head files arguments unit next_start packages configuration guard installation moves spare settle
-    configured_paths data_entries data_paths kept kept_release metadata rehearsal sandbox main"""
+PARTS = """head files arguments unit configured_paths next_start systemd guard data_entries data_paths staging sources
+    installation packages deb rpm archive plugins keystore configuration restore_configuration restore install_job tidy
+    moves spare settle kept kept_release metadata rehearsal rollback_rehearsal sandbox main"""
 _NOTE_LINE_MAX = 2000  # as in shell/guard.sh
 _SECONDS = {"us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
@@ -62,7 +70,8 @@ class EngineFound:
 class Installation:
     """The progress of a package installation.
 
-    `version` is set once it is done. `failure` and `remedy` are empty unless it failed.
+    `version` is set once it is done. `failure` and `remedy` are empty unless it failed. `incomplete`: it has left a
+    mix of two releases.
     """
 
     state: JobState
@@ -70,11 +79,20 @@ class Installation:
     failure: str
     remedy: str
     output: tuple[str, ...]
+    incomplete: bool = False
+
+
+@dataclass(slots=True)
+class _Selection:
+    """The agent that a host uses. `command` is empty until Shardlift has looked for one."""
+
+    command: tuple[str, ...] = ()
+    protocol: int = PROTOCOL
 
 
 def program() -> bytes:
     """Return the text of the host agent."""
-    return joined(*_PARTS.split())
+    return joined(*PARTS.split())
 
 
 @cache
@@ -87,7 +105,7 @@ class HostAgent(MoveAgent):
 
     def __init__(self, host: Host) -> None:
         super().__init__(host)
-        self._command: list[str] = []  # `patient` shares it
+        self._selected = _Selection()  # `patient` shares it
 
     async def find(self, pid: int) -> EngineFound:
         """Return the installation of a running engine. `pid` as the engine itself reports it, also in a container."""
@@ -96,11 +114,24 @@ class HostAgent(MoveAgent):
 
     async def inspect(self, unit: str) -> HostReport:
         """Return what an upgrade would meet. Refreshes the host's package index, and changes nothing else."""
-        return _report(Answer(await self._call("inspect", unit, timeout_s=300)), unit)
+        return self._with_limits(_report(Answer(await self._call("inspect", unit, timeout_s=300)), unit))
 
     async def startable(self, unit: str) -> HostReport:
         """Return only what the next start would meet. Asks no package source, and changes nothing."""
-        return _report(Answer(await self._call("startable", unit)), unit)
+        return self._with_limits(_report(Answer(await self._call("startable", unit)), unit))
+
+    def _with_limits(self, report: HostReport) -> HostReport:
+        protocol, purpose = REQUIREMENTS["empty"]
+        if self._selected.protocol >= protocol:
+            return report
+        error = OutdatedAgentError(self.host.name, purpose)
+        return replace(report, cannot_empty=(error.message, str(error.remedy)))
+
+    async def require_current(self, purpose: str) -> None:
+        """Raise OutdatedAgentError unless the agent has the current protocol. `purpose` completes `too old to`."""
+        await self._call("version")
+        if self._selected.protocol < PROTOCOL:
+            raise OutdatedAgentError(self.host.name, purpose)
 
     async def installed(self, unit: str) -> Installed:
         return _installed(Answer(await self._call("installed", unit)))
@@ -135,7 +166,14 @@ class HostAgent(MoveAgent):
         `metadata`: it gets a fresh copy of the node's metadata. Otherwise its data folders are empty.
         """
         words = ("rehearse", unit, package, version, "yes" if metadata else "no")
-        answer = Answer(await self._call(*words, stdin=archive_of(files), timeout_s=_REHEARSED_S))
+        return await self._rehearse(words, archive_of(files))
+
+    async def rehearse_rollback(self, key: str, unit: str) -> Rehearsal:
+        """Like `rehearse`, with the release, the configuration and the metadata in the rollback data of this key."""
+        return await self._rehearse(("rehearse-rollback", key, unit), b"")
+
+    async def _rehearse(self, words: Sequence[str], stdin: bytes) -> Rehearsal:
+        answer = Answer(await self._call(*words, stdin=stdin, timeout_s=_REHEARSED_S))
         return Rehearsal(
             starts={"yes": True, "no": False}.get(answer.text("starts")),
             cause=answer.text("cause"),
@@ -143,6 +181,7 @@ class HostAgent(MoveAgent):
             served=tuple((address, certificate) for address, certificate in answer.rows("served")),
             metadata=answer.text("metadata") == "copied",
             unchecked=answer.text("unchecked"),
+            tls_failed=answer.text("tls") == "failed",
             start_s=number(answer.text("seconds")),
             start_limit_s=_seconds(answer.text("start_limit")),
         )
@@ -176,10 +215,15 @@ class HostAgent(MoveAgent):
         """Return whether the host has rebooted for this key. Changes nothing."""
         return Answer(await self._call("rebooted", key, unit)).text("rebooted") == "yes"
 
+    async def preflight(self, key: str, unit: str, package: str, version: str) -> None:
+        """Raise DriverError if `install` could not begin. It waits two minutes for another package manager."""
+        await self._call("preflight", key, unit, package, version, timeout_s=300)
+
     async def install(self, key: str, unit: str, package: str, version: str) -> bool:
         """Begin to install a staged package. The installation survives a lost connection; `installing` reports it.
 
         The unit must be stopped and have a backup. Nothing can start it until the package is complete.
+        The version of the backup restores programs, plugins and configuration.
         Return False if the host had this version already.
         """
         answer = Answer(await self._call("install", key, unit, package, version, timeout_s=120))
@@ -194,6 +238,7 @@ class HostAgent(MoveAgent):
             answer.text("failure") and with_tool_error(answer.text("failure"), answer.texts("output")),
             answer.text("remedy"),
             answer.texts("output"),
+            incomplete=bool(answer.text("incomplete")),
         )
 
     async def finish(self, key: str, unit: str) -> tuple[str, ...]:
@@ -204,37 +249,52 @@ class HostAgent(MoveAgent):
         return Answer(await self._call("finish", key, unit)).texts("proposed")
 
     async def revert(self, key: str, unit: str) -> bool:
-        """Replace the files that an upgrade changes by those of the backup.
+        """Return False if the old version was restored before and did not start.
 
-        Return False, without any change, if the old version was installed again and did not start.
+        Otherwise an agent before protocol 3 restores the settings now, instead of in `install`.
         """
         return not Answer(await self._call("revert", key, unit)).rows("refused")
 
     async def require_revertible(self, key: str, unit: str) -> None:
-        """Raise DriverError unless the backup is there, and of an archive also the old programs. Changes nothing."""
+        """Raise DriverError unless the backup exists and the node can be emptied. Changes nothing."""
         await self._call("revertible", key, unit)
 
     async def tidy(self, key: str) -> None:
         """Remove all that calls with this key have left on the host, and staged packages if no other task uses them."""
         await self._call("tidy", key)
-        self._command.clear()  # the last task on a host removes the agent that we uploaded
+        self._selected.command = ()  # the last task on a host removes the agent that we uploaded
 
     async def _run(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> Completed:
         """Run a verb. If the agent itself did not answer, find it again once: a reboot removes an uploaded one."""
-        known = bool(self._command)
+        selected, known = self._selected, bool(self._selected.command)
         if not known:
-            self._command[:] = await self._agent()
-        ended = await self.host.as_root([*self._command, *words], stdin=stdin, timeout_s=timeout_s)
+            selected.command, selected.protocol = await self._select_agent()
+        ended = await self._run_selected(words, stdin, timeout_s)
         if ended.code and known and CAUSE not in ended.stderr:
-            self._command[:] = await self._agent()
-            ended = await self.host.as_root([*self._command, *words], stdin=stdin, timeout_s=timeout_s)
+            selected.command, selected.protocol = await self._select_agent()
+            ended = await self._run_selected(words, stdin, timeout_s)
         return ended
 
-    async def _agent(self) -> tuple[str, ...]:
-        """Return the command that runs this version of the agent: the installed one, or else an upload to /run."""
+    async def _run_selected(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> Completed:
+        """Run a verb as far as the agent's protocol allows."""
+        selected, command, verb = self._selected, self._selected.command, words[0]
+        required, purpose = REQUIREMENTS.get(verb, (1, ""))
+        if selected.protocol < PROTOCOL and verb != "process":  # the operator may have updated it since
+            version = await self.host.as_root([*command, "version"], timeout_s=30)
+            selected.protocol = read_protocol(Answer(version.stdout)) or selected.protocol
+        if selected.protocol < required:
+            if verb in OPTIONAL_VERBS:
+                return Completed(0, b"", "")
+            raise OutdatedAgentError(self.host.name, purpose)
+        if (verb, selected.protocol) == ("rehearse", 1):  # it cannot copy metadata
+            words = words[:-1]
+        return await self.host.as_root([*command, *words], stdin=stdin, timeout_s=timeout_s)
+
+    async def _select_agent(self) -> tuple[tuple[str, ...], int]:
+        """Return command and protocol of this release's agent, installed or uploaded, or else of the installed one."""
         seen = await self.host.as_root([AGENT, "version"], timeout_s=30)
         if seen.code == 0 and Answer(seen.stdout).text("digest") == digest():
-            return (AGENT,)
+            return (AGENT,), PROTOCOL
         uploaded = f"/run/shardlift-host/agent-{digest()[:16]}"
         try:
             put = await self.host.as_root(
@@ -247,16 +307,15 @@ class HostAgent(MoveAgent):
                 raise
         else:
             if put.code == 0:
-                return ("sh", uploaded)
+                return ("sh", uploaded), PROTOCOL
             if seen.code:
                 raise DriverError(
                     f"{self.host.name}: the host agent is missing, and Shardlift cannot upload it: {put.stderr[-300:]}",
                     remedy="let an administrator run the commands that `shardlift host sudoers` prints",
                 )
-        raise DriverError(
-            f"{self.host.name}: the host agent {AGENT} belongs to another version of Shardlift",
-            remedy="let an administrator install it again: `shardlift host sudoers` prints the command",
-        )
+        if protocol := read_protocol(Answer(seen.stdout)):
+            return (AGENT,), protocol
+        raise OutdatedAgentError(self.host.name, "work with this version of Shardlift")
 
 
 def _plain(line: str) -> str:
@@ -311,6 +370,9 @@ def _report(answer: Answer, unit: str) -> HostReport:
         ahead_s=round(ahead_s),
         password=PasswordSource(named_by, secret, state == "missing", state == "volatile", bool(certain)),
         untried=answer.texts("untried"),
+        linked=answer.texts("linked"),
+        package_lock=answer.text("locked"),
+        cannot_empty=next(((cause, remedy) for cause, remedy in answer.rows("unmovable")), None),
     )
 
 

@@ -15,6 +15,7 @@ from typing import TypeVar
 from shardlift.config.home import open_folder, path_part
 from shardlift.config.settings import Settings
 from shardlift.errors import DriverError
+from shardlift.hosts.agent.driver import summarize_changes
 from shardlift.hosts.agent.keeper import AgentKeeper
 from shardlift.hosts.agent.node import UnitState
 from shardlift.hosts.configuration.translate import translate_created
@@ -231,19 +232,16 @@ class LocalDriver(AgentKeeper, Provisioner):
         await self.prepare(image)
 
     async def take_back(self, node: Node, image: Image, *, key: str, upgrade: str) -> Restored:
-        """Only the files that an upgrade changes return. Others, such as a renewed certificate, stay as they are."""
-
-        def of_images(paths: NodePaths) -> set[str]:
-            return {name for folder in paths.rendered.iterdir() for name in files_in(folder)}
-
+        """The data goes last: the new version must never start on the emptied directory."""
+        await self.switch(node, image, key=key, fresh_data=False)
+        await self._change("restore", upgrade, node)
+        changes = await self.remove_bootstrap(node, image, key=key)
         await self.switch(node, image, key=key, fresh_data=True)
-        saved = await self.backup(node, key=upgrade)
-        names = {*await self._on(node, of_images), *_SETTINGS, *(f"{kind}.keystore" for kind in EngineKind)}
-        names -= {name for name in names if {name, *map(str, Path(name).parents)} & {*saved.links}}
-        restored = await self.put_back(node, [*sorted(names & {*saved.files}), MARKER], upgrade=upgrade, key=key)
-        for name in sorted(names - {*saved.files}):
-            await self.agent(node).ask("remove", key, self.unit(node), name)
-        return restored
+        return summarize_changes(changes)
+
+    async def confirm_data_paths(self, node: Node, *, key: str, node_id: str) -> None:
+        del key, node_id  # Shardlift has created the directory
+        await self.agent(node).ask("data-paths", self.unit(node))
 
     async def discard(self, node: Node, *, key: str) -> None:
         await super().discard(node, key=key)

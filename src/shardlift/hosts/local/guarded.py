@@ -74,6 +74,10 @@ def walk(parent: int, at: str = "", depth: int = 0) -> Iterator[Entry]:
 
 def remove(path: Path, *, ignore_errors: bool = False) -> None:
     """Delete the folder and its content. `rmtree` also works with descriptors, so it never leaves through a link."""
+    if mount := _find_mount(path):
+        raise DriverError(
+            f"Shardlift cannot delete {path}: a file system is mounted at {mount}", remedy="unmount it, then retry"
+        )
     try:
         shutil.rmtree(path, ignore_errors=ignore_errors)
     except RecursionError:
@@ -82,6 +86,17 @@ def remove(path: Path, *, ignore_errors: bool = False) -> None:
                 f"Shardlift cannot delete {path}: its folders are nested more deeply than any engine does it",
                 remedy=f"run `{command('rm -rf {}', path)}`, then retry",
             ) from None
+
+
+def _find_mount(path: Path) -> str | None:
+    """Return a mount point at or below the path. Only Linux lists them."""
+    table = Path("/proc/self/mountinfo")
+    top = path.parent.resolve() / path.name
+    for line in table.read_bytes().splitlines() if table.exists() else ():
+        mount = os.fsdecode(line.split(b" ")[4].decode("unicode_escape").encode("latin-1"))
+        if Path(mount).is_relative_to(top):
+            return mount
+    return None
 
 
 def give(path: Path, uid: int, gid: int) -> None:

@@ -14,7 +14,7 @@ from shardlift.hosts.agent.node import NodeAgent, joined
 from shardlift.hosts.protocol import Completed
 
 T = TypeVar("T")
-PARTS = ("files", "data_entries", "kept", "folder")
+PARTS = ("files", "data_entries", "restore_configuration", "kept", "folder")
 
 
 async def in_thread(work: Callable[[], T], subject: str = "this machine") -> T:

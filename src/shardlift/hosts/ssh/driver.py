@@ -65,6 +65,8 @@ class RemoteHosts(Units, Machines):
             )
         (folder, *_) = await self.agent(model).data_folders(unit)
         found = await self.agent_of(host).survey(model.address, folder)  # once: people wait for the answer
+        for address in (host, model.address):
+            await self.agent_of(address).require_current("move a node safely")
         if problem := _unfit(found, str(release.engine), str(release.version)):
             raise DriverError(f"{node.name} cannot move to {host}: {problem[0]}", remedy=problem[1])
         if found.address != host:  # from now on, Shardlift connects there by the address

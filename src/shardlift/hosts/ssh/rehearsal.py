@@ -32,3 +32,17 @@ async def rehearsed(agent: HostAgent, unit: str, present: str, image: Image, fil
         again = await agent.rehearse(unit, package, present, {}, metadata=False)
         return replace(ended, restarts=again.starts)
     return ended
+
+
+async def rehearse_saved_release(agent: HostAgent, unit: str, key: str) -> Rehearsal:
+    """Start a copy of the node from its rollback data. A failure counts only if the sandbox cannot be its cause."""
+    result = await agent.rehearse_rollback(key, unit)
+    if result.starts is not False or result.tls_failed:
+        return result
+    installed = await agent.installed(unit)
+    current = await agent.rehearse(unit, installed.package, installed.version, {})
+    if current.starts or current.tls_failed:
+        return result
+    return replace(
+        result, starts=None, cause=f"{result.cause}; {installed.version} does not start in the sandbox either"
+    )

@@ -14,20 +14,20 @@ from pathlib import Path
 
 from shardlift.errors import DriverError, NotFoundError
 from shardlift.hosts.activity import doing
-from shardlift.hosts.agent.driver import LOOK_S
-from shardlift.hosts.agent.keeper import AgentKeeper
+from shardlift.hosts.agent.compatibility import OutdatedAgentError
+from shardlift.hosts.agent.driver import LOOK_S, summarize_changes
+from shardlift.hosts.agent.keeper import AgentKeeper, rollback_key
 from shardlift.hosts.agent.node import Answer, UnitState, now_s
 from shardlift.hosts.agent.systemd import PART_BYTES, HostAgent, JobState
 from shardlift.hosts.at_once import on_each
 from shardlift.hosts.configuration.change import Change
 from shardlift.hosts.configuration.jvm_options import LOGGING, OPTIONS, with_defaults
-from shardlift.hosts.configuration.moved_settings import without_bootstrap
 from shardlift.hosts.configuration.translate import Release, translate_settings
 from shardlift.hosts.moving.transport_certificates import transport_certificates
 from shardlift.hosts.protocol import CannotRevertError, HostUnreachableError, ProcessSeen, Restored, Revertible, Sandbox
-from shardlift.hosts.ssh.rehearsal import rehearsed
+from shardlift.hosts.ssh.rehearsal import rehearse_saved_release, rehearsed
 from shardlift.hosts.ssh.sandbox import UnitSandbox
-from shardlift.images.archive import digest
+from shardlift.images.archive import digest, is_gzip
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind, HostReport, Image, Node, Rehearsal, Version
@@ -99,7 +99,10 @@ class Units(AgentKeeper, Revertible):
                     report = await agent.startable(self.unit(node))
                     own = await agent.read(self.unit(node), *self.settings_files(node)) if report.certificates else None
             except DriverError as error:
-                return HostReport(unasked=f"{error.message}; {error.remedy}" if error.remedy else error.message)
+                return HostReport(
+                    unasked=f"{error.message}; {error.remedy}" if error.remedy else error.message,
+                    cannot_empty=(error.message, str(error.remedy)) if isinstance(error, OutdatedAgentError) else None,
+                )
             files = await asyncio.to_thread(transport_certificates, own, report.config) if own else ()
             return replace(report, transport_certificates=files)
 
@@ -116,9 +119,12 @@ class Units(AgentKeeper, Revertible):
             return Rehearsal(starts=False, cause=f"{error.message}; {error.remedy}")
         files = {name: change.content for name, change in changes.items()}
         ended = await rehearsed(self.agent(node), self.unit(node), report.installed.version, image, files)
+        links = (
+            f"{name} is a symbolic link, and a changed copy replaces it" for name in report.linked if name in files
+        )
         return replace(
             ended,
-            changes=tuple(note for change in changes.values() for note in change.notes),
+            changes=(*(note for change in changes.values() for note in change.notes), *links),
             diffs=tuple(change.diff for change in changes.values() if change.diff),
         )
 
@@ -185,7 +191,9 @@ class Units(AgentKeeper, Revertible):
             files = {name: self._images.extras.find(image.reference, name) for name in names}
             if not there & _RELEASES:
                 if kind == "archive":
-                    files["tar"] = await asyncio.to_thread(self._images.tar, image)
+                    files["tar"] = archive = await asyncio.to_thread(self._images.tar, image)
+                    if await asyncio.to_thread(is_gzip, archive):
+                        await self.agent(node).require_current("unpack a compressed archive")
                 else:
                     await self.stage(node, kind, package, version)
             for name, path in files.items():
@@ -313,50 +321,57 @@ class Units(AgentKeeper, Revertible):
         finally:  # also if only a person can decide what a file should say, because that person must start the engine
             proposed = await self.agent(node).finish(key, self.unit(node))
         kept = tuple(name.removesuffix(end) for name in proposed for end in _PROPOSED if name.endswith(end))
-        return Restored(
-            already=False,
-            translated=tuple(note for change in changes for note in change.notes),
-            kept=kept,
-            diffs=tuple(change.diff for change in changes if change.diff),
-        )
+        return summarize_changes(changes, kept)
 
     async def _restored(self, node: Node, image: Image, key: str) -> list[Change]:
         """Write all files that need a change, and return the changes."""
         unit = self.unit(node)
         if self._has(node, image):
-            return await self._restored_empty(node, image, key)
+            return await self.remove_bootstrap(node, image, key=key)
         keeps: tuple[str, ...] = _DEFAULTS
         if (self._kinds.get(node.name) or (await self.agent(node).installed(unit)).kind) != "archive":
             # The package manager has replaced this file, unless an operator had edited it. It may append lines.
-            saved = await self.agent(node).saved(key, unit, OPTIONS)
+            saved = await self.agent(node).saved(key, unit, OPTIONS)  # empty for a link
             present = await self.read(node, OPTIONS)
-            keeps = (OPTIONS,) if saved and present and present.startswith(saved) else ()
+            keeps = (OPTIONS,) if saved is not None and present and present.startswith(saved) else ()
         changes = await self._changes(node, image, keeps)
         for name, change in changes.items():
             await self.agent(node).write(key, unit, name, change.content)
         return list(changes.values())
 
-    async def _restored_empty(self, node: Node, image: Image, key: str) -> list[Change]:
-        """Return the change of the settings of a node that returns empty, with the release that it had."""
-        unit, file = self.unit(node), f"{image.engine}.yml"
-        change = without_bootstrap(await self.read(node, file) or b"", file)
-        if change.diff:
-            await self.agent(node).write(key, unit, file, change.content)
-        return [change] if change.diff else []
+    async def check_installation(self, node: Node, image: Image, *, key: str) -> None:
+        if not self._has(node, image):
+            await self.agent(node).preflight(key, self.unit(node), str(image.engine), str(image.version))
+
+    async def is_unchanged(self, node: Node, *, key: str) -> bool:
+        job = await self.agent(node).installing(key)
+        if job.incomplete or job.state not in {JobState.NONE, JobState.FAILED}:
+            return False
+        installed = await self.agent(node).installed(self.unit(node))
+        return (installed.version, installed.state) == (str(self.release(node).version), "installed")
+
+    async def _prepare_restore(self, node: Node, package: str, version: str, key: str) -> None:
+        """Bring the old release to the host, and check that it can be installed. Changes nothing of the node."""
+        installed = await self.agent(node).installed(self.unit(node))
+        try:
+            if installed.kind != "archive":  # its old programs are still there
+                await self.stage(node, installed.kind, package, version)
+        except DriverError:
+            if (installed.version, installed.state) != (version, "installed"):  # otherwise only a repair needs it
+                raise
+        await self.agent(node).preflight(key, self.unit(node), package, version)
 
     async def revert(self, node: Node, *, key: str) -> str:
-        """Install the old version again, with the files from before. The node keeps its data."""
-        release, unit = self.release(node), self.unit(node)
+        """Restore the old release and its configuration. The node keeps its data."""
+        release = self.release(node)
         package, version = str(release.engine), str(release.version)
-        installed = await self.agent(node).installed(unit)
         try:
-            if installed.kind != "archive":  # its old folder is still there
-                await self.stage(node, installed.kind, package, version)
+            await self._prepare_restore(node, package, version, key)
         except HostUnreachableError:
             raise
         except DriverError as error:
             raise CannotRevertError(error.message, remedy=error.remedy) from None
-        if not await self.agent(node).revert(key, unit):
+        if not await self.agent(node).revert(key, self.unit(node)):
             raise CannotRevertError("it did not start before either")
         await self.stop(node, timeout_s=_REVERT_STOP_S)
         await self._install(node, package, version, key)
@@ -365,22 +380,25 @@ class Units(AgentKeeper, Revertible):
 
     async def prepare_return(self, node: Node, image: Image, *, upgrade: str) -> None:
         await self.agent(node).require_revertible(upgrade, self.unit(node))
-        kind = (await self.agent(node).installed(self.unit(node))).kind
-        if kind != "archive":
-            await self.stage(node, kind, str(image.engine), str(image.version))
+        await self._prepare_restore(node, str(image.engine), str(image.version), upgrade)
 
     async def take_back(self, node: Node, image: Image, *, key: str, upgrade: str) -> Restored:
-        """The files come before the package, whose scripts read the keystore. Until the end, nothing starts the engine.
-
-        The installation has the key of the upgrade, because that backup has the plugins.
-        """
+        """Restore the backup of the upgrade, and then empty the node. If the restore cannot begin, nothing changes."""
         agent, unit = self.agent(node), self.unit(node)
-        names = (f"{image.engine}.yml", *_DEFAULTS, f"{image.engine}.keystore")
-        restored = await self.put_back(node, names, upgrade=upgrade, key=upgrade)
-        await agent.empty(key, unit)
         await self._install(node, str(image.engine), str(image.version), upgrade)
+        changes = await self.remove_bootstrap(node, image, key=upgrade)
+        await agent.empty(key, unit)
         await agent.finish(upgrade, unit)
-        return restored
+        return summarize_changes(changes)
+
+    async def rehearse_rollback(self, node: Node, *, key: str) -> Rehearsal:
+        async with self._turns[node.address]:
+            try:
+                with doing(node.name, "rehearses the rollback"):
+                    return await rehearse_saved_release(self.agent(node), self.unit(node), rollback_key(key, node))
+            finally:
+                with suppress(DriverError):
+                    await self.agent_of(node.address).tidy("no-task")
 
     def _need_package(self, answer: Answer) -> None:
         for kind, package, version in answer.rows("lacks"):
@@ -421,7 +439,9 @@ class Units(AgentKeeper, Revertible):
     async def tidy(self, *, key: str, hosts: Collection[str] = ()) -> None:
         await on_each(self._hosts.values(), lambda node: self.agent(node).tidy(key))
         for address in {*hosts} - {*self._hosts}:
-            with suppress(HostUnreachableError):  # it may be gone for ever; until it is tidy, no engine starts there
+            # It may be gone for ever; until it is tidy, no engine starts there.
+            with suppress(HostUnreachableError, OutdatedAgentError):
+                await self.agent_of(address).require_current("clean up a spare host safely")
                 await self.agent_of(address).tidy(key)
 
     def agent(self, node: Node) -> HostAgent:

@@ -203,7 +203,8 @@ def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
     It blocks for a missing package or plugin, several nodes in one folder, an unusable archive layout, and an expired
     certificate. It warns if the engine would not start after a reboot; if a timer, cron, needrestart, Puppet or
     Chef manages the engine; if the present version is no longer available for a rollback; if a certificate expires
-    within 14 days; if the clock is off by more than a minute; and if one of several package sources is broken.
+    within 14 days; if the clock is off by more than a minute; if one of several package sources is broken; and if
+    another package manager is running.
     """
     nodes = {node.name for node in rule_input.to_stop}
     yield from _engines_apart(rule_input)
@@ -213,6 +214,13 @@ def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
             if host.installed.package == rule_input.image.engine:
                 yield from _plugins_obtainable(name, host, rule_input.image)
             yield from host_quiet(name, host, rule_input)
+            if host.package_lock:
+                yield warns(
+                    name,
+                    reason="the package database is locked",
+                    evidence=f"{host.package_lock} holds the lock",
+                    remedy="let it finish; the upgrade waits two minutes, and then fails without stopping the node",
+                )
 
 
 def target_starts(rule_input: RuleInput) -> Iterator[Finding]:

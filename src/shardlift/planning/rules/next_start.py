@@ -21,11 +21,15 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
     it also blocks for a masked unit and an expired transport certificate. There it warns of files that have changed
     since the last start, of a host that does not answer, and of what `hosts_ready` says about the host. The rule only
     warns if your script or a command of the unit could remove the cause before the start.
+
+    It also blocks a task that empties a node if a file system is mounted inside the engine's data, or the host agent is
+    too old. Before an upgrade with a canary, that is a warning, because only a rejection empties the node.
     """
     stopping = {node.name for node in rule_input.to_stop}
     for name, host in rule_input.hosts.items():
         if name not in stopping:
             continue
+        yield from _check_emptying(name, host, rule_input)
         if host.unasked:
             yield warns(
                 name,
@@ -45,6 +49,16 @@ def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
                 evidence=some(host.untried),
                 remedy="check them first: if one has a mistake, the node stays down until you correct it",
             )
+
+
+def _check_emptying(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:
+    if host.cannot_empty is None or rule_input.downtime:
+        return
+    cause, remedy = host.cannot_empty
+    if rule_input.wipes:
+        yield blocks(name, reason="the node's data path cannot be emptied safely", evidence=cause, remedy=remedy)
+    elif rule_input.canary and rule_input.kind is TaskKind.UPGRADING:
+        yield warns(name, reason="a canary on this host could not be rejected", evidence=cause, remedy=remedy)
 
 
 def _password_found(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[Finding]:

@@ -45,6 +45,4 @@ paths() { # data|logs|repo: print one absolute path per line; fail if there is n
     read_path_setting "$1" | while IFS= read -r value; do expand_variables "$value"; done | grep ^/
 }
 
-configured_data_paths() {
-    paths data || case $kind in archive*) echo "$(readlink -f -- "$home")/data" ;; *) echo "/var/lib/$product" ;; esac
-}
+configured_data_paths() { paths data || installation default_data_path; }

@@ -1,6 +1,6 @@
 # --- the files of a node, be it a systemd unit or a folder. This part needs neither Linux nor GNU's programs.
 # Each kind of node has its own describe, describe_folders, as_engine, as_writer, locate, unpackaged, is_unchanged,
-# remember and ALIKE.
+# save_installation and ALIKE.
 #
 # The service user can change its own folders at any moment, and put links there. So root never opens, follows or
 # deletes a name in them. `as_engine` does such work as the service user, and root only reads the pipe.
@@ -27,14 +27,17 @@ put() { # NAME VALUE ...: one line of the answer; names of files can have tabs a
     printf '%s\n' "$line"
 }
 
+list_names() { find "$1" -mindepth 1 -maxdepth 1 -name "$2" 2>/dev/null | sed 's,.*/,,' | sort; } # DIRECTORY PATTERN
+
 free() { # PATH: print the free bytes and the mount point of the file system
     df -Pk -- "$1" 2>/dev/null | awk 'NR == 2 { printf "%.0f %s\n", $4 * 1024, $6 }'
 }
 
 room() { # PATH BYTES PURPOSE
+    until test -e "$1"; do set -- "$(dirname -- "$1")" "$2" "$3"; done
     # shellcheck disable=SC2046 # two words
     set -- "$2" "$3" $(free "$1")
-    test "$3" -ge "$1" ||
+    test "${3:-$1}" -ge "$1" ||
         fail "the disk at $4 is too full: $2 needs $(($1 / 1048576 + 1)) MiB, and $(($3 / 1048576)) MiB are free" \
             "free $((($1 - $3) / 1048576 + 1)) MiB at $4"
 }
@@ -77,7 +80,7 @@ backup() {
     saved=$task/$unit/config.tar
     if is_backup_due; then
         save_configuration
-        remember
+        save_installation
     fi
     names=$(tar -tf "$saved") || fail "the backup $saved is damaged" "delete it, then retry"
     put digest "$({ printf %s "$names" && tar -xOf "$saved"; } | sha256sum | cut -c 1-64)"
@@ -105,7 +108,8 @@ saved_file() {
 }
 
 # The file appears as a whole or not at all. The digest shows whether the connection was lost before the end.
-REPLACE='cd "$1" && test ! -L "$2" && rm -f ".$2.new" && cat >".$2.new" || exit
+# A link is replaced, and its target stays as it is: other nodes or programs may use that file.
+REPLACE='cd "$1" && { test ! -L "$2" || test -f "$2" -a -r "$2"; } && rm -f ".$2.new" && cat >".$2.new" || exit
 if test "$(sha256sum <".$2.new" | cut -c 1-64)" != "$3"; then
     rm -f ".$2.new" && echo "the content is incomplete" && exit 1
 fi

@@ -5,6 +5,8 @@
 #
 #     start FOLDER IMAGE NAME=VALUE ... PROGRAM ...   start the engine unless it runs, and answer like `process`
 #     remove KEY FOLDER NAME                          delete a configuration file
+#     restore KEY FOLDER                              restore the configuration from the backup
+#     data-paths FOLDER                               fail if its data cannot be put aside
 #     switch KEY FOLDER ENGINE true|false             link the stopped node to an engine; true: and put its data aside
 #     take KEY FOLDER OTHER                           give the emptied node the data of another stopped one
 #     discard KEY FOLDER                              delete the data that these two have put aside
@@ -33,11 +35,13 @@ describe_folders() { describe; }
 
 unpackaged() { :; }
 
+list_installed_files() { cat "$task/$unit/written" "$node/backups/${key%-*}/$unit/written" 2>/dev/null; } # also for a rollback
+
 is_unchanged() { false; }
 
 locate() { folder=$conf/$name folder=${folder%/*} && as_engine mkdir -p "$folder"; }
 
-remember() { # only once, because the node may have its new engine by now
+save_installation() { # only once, because the node may have its new engine by now
     test ! -e "$task/$unit/plugins" || return 0
     plugins >"$task/$unit/plugins"
     note backup "\"key\": \"$key\""
@@ -227,6 +231,10 @@ new_data() { # FOLDER of a node
     test -z "$identity" || must chown "$user:$group" "$1/data"
 }
 
+require_no_mount_in_data() { require_no_mount "$1/data"; } # FOLDER of a node: its data directory moves as a whole
+
+move_back_foreign() { become "$node/data" && move_back_entries "$1" "$node/data" "$DATA_ENTRIES"; } # DIRECTORY put aside
+
 link_engine() { # ENGINE: by one rename, so that there always is one
     must ln -sfn "$1" "$node/run/engine" && must mv -f "$node/run/engine" "$node/"
 }
@@ -235,8 +243,9 @@ switch() { # ENGINE true|false
     need_stopped
     changed=
     if "$2" && ! is_done fresh_data_for; then # a node that lost its disk has no data
+        require_no_mount_in_data "$node"
         test -e "$node/data.$key" || test ! -e "$node/data" || must mv "$node/data" "$node/data.$key"
-        new_data "$node" && set_done fresh_data_for
+        new_data "$node" && move_back_foreign "$node/data.$key" && set_done fresh_data_for
         changed=yes
     fi
     if test "$(readlink "$home")" != "$1"; then
@@ -252,6 +261,7 @@ take() { # OTHER. After a crash behind the rename, the other node has no data fo
     (node=$1 conf=$1/config && need_stopped) || exit
     if ! is_done data_taken_for; then
         if test -e "$1/data"; then
+            require_no_mount_in_data "$1" && require_no_mount_in_data "$node"
             if test -e "$node/data" && ! rmdir "$node/data" 2>/dev/null; then # someone has started the node since
                 is_done fresh_data_for && test ! -e "$node/data.$key.again" ||
                     fail "the folder $node/data is not empty" "see whose data these are, and move them away; then retry"
@@ -260,6 +270,7 @@ take() { # OTHER. After a crash behind the rename, the other node has no data fo
             must mv "$1/data" "$node/"
         fi
         test -e "$node/data" || fail "the node ${1##*/} has no data at $1/data" "put the data back there, then retry"
+        move_back_foreign "$node/data.$key.again"
         set_done data_taken_for
         note 'hand over' "\"key\": \"$key\", \"source\": \"${1##*/}\""
         put changed yes
@@ -269,6 +280,7 @@ take() { # OTHER. After a crash behind the rename, the other node has no data fo
 
 discard() { # rm follows no link, whatever the engine's user does meanwhile
     test -e "$node/data.$key" || test -e "$node/data.$key.again" || return 0
+    for old in "$node/data.$key" "$node/data.$key.again"; do move_back_foreign "$old" && require_no_mount "$old"; done
     must rm -rf "$node/data.$key" "$node/data.$key.again"
     note discard "\"key\": \"$key\""
 }
@@ -291,7 +303,7 @@ need_kept_engine() {
 keep_down() { :; } # only `start` starts it
 
 return_engine() {
-    return_configuration
+    restore_configuration
     link_engine "$(cat "$task/mark")"
     sync -f "$node"
     note return "\"key\": \"$key\""
@@ -299,14 +311,15 @@ return_engine() {
 
 main() {
     verb=$1 key= && shift
-    case $verb in backup | saved | write | remove | switch | take | discard | keep | verify | untouched | return | free)
+    case $verb in backup | saved | write | remove | restore | switch | take | discard | keep | verify | untouched | return | free)
         key=$1 && shift
         ;;
     esac
     node=$1 name=${2-} && shift
     home=$node/engine conf=$node/config kind=archive task=$node/backups/$key unit=node KEPT=$node/kept
+    REPLACED=$node/replaced
     cd / || exit
-    case $verb in start | stop | kill | backup | write | remove | switch | take | keep | return) take_turn ;; esac
+    case $verb in start | stop | kill | backup | write | remove | restore | switch | take | keep | return) take_turn ;; esac
     case $verb in
     process) look && answer ;;
     start) start "$@" && answer ;;
@@ -321,6 +334,8 @@ main() {
     verify | untouched) open_kept && "$verb" ;;
     return) open_kept && return_to_kept "$1" ;;
     free) open_kept && free_kept ;;
+    restore) describe && need_backup && restore_configuration ;;
+    data-paths) require_no_mount_in_data "$node" ;;
     read) read_file ;;
     saved) saved_file ;;
     write) describe && write_file "$2" ;;

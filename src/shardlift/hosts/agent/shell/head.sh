@@ -4,7 +4,7 @@
 # separated by tabs. An error is one sentence on stderr after `shardlift-host:`, and what to do after `remedy:`. You can
 # repeat every verb. Exit codes: 0 done, 1 failed, 2 wrong arguments, 3 no such file.
 #
-#     version                               digest of this program
+#     version                               digest and protocol version of this program
 #     find PID                              unit, package and folders of a running engine; PID as the engine reports it
 #     inspect UNIT                          what an upgrade would meet; refreshes the package index
 #     startable UNIT                        what the next start would meet; asks no package source
@@ -31,13 +31,14 @@
 #     stop UNIT, kill UNIT, start UNIT      wait 2 s at most; ask `process`. After a stop, only `start` starts the engine
 #     note KEY UNIT SHA256                  standard input becomes a comment in the drop-in that keeps the engine stopped
 #     backup KEY UNIT                       save the configuration folder; `install` and `write` require this
-#     install KEY UNIT PACKAGE VERSION      begin to install a staged package; ask `installing KEY`, which waits 3 s for the end
+#     preflight KEY UNIT PACKAGE VERSION    fail if `install` could not begin: package lock, disk space, directories
+#     install KEY UNIT PACKAGE VERSION      begin to install a staged package; ask `installing KEY`, which waits 3 s for the end.
+#                                           With the version of the backup, it restores programs, plugins and configuration
 #     finish KEY UNIT                       the configuration is complete: from now on, anything may start the engine
 #     read UNIT NAME, saved KEY UNIT NAME   a configuration file as it is, and from the backup
 #     write KEY UNIT NAME SHA256            replace a configuration file by standard input, which has this digest
-#     revert KEY UNIT                       replace the files that an upgrade changes by those of the backup, unless the
-#                                           old version was tried before and refused
-#     revertible KEY UNIT                   fail unless the backup is there, and of an archive the programs from before
+#     revert KEY UNIT                       whether the old version was restored before and refused to start
+#     revertible KEY UNIT                   fail unless the backup exists and the node can be emptied
 #     neighbours UNIT                       the other engines that run on this host
 #     reboot KEY UNIT                       reboot the host once, while the engine is stopped; it stays down until `start`
 #     rebooted KEY UNIT                     whether that has happened
@@ -55,12 +56,14 @@
 #     keepable UNIT                         fail if the node's data cannot be kept; name its package if no source has it
 #     keep KEY UNIT release|data            keep engine and configuration, or the data of the stopped node, until `free`
 #     verify KEY UNIT                       fail unless all that is kept is whole and unchanged
+#     rehearse-rollback KEY UNIT            like `rehearse`, with the release and the files that `return` would restore
 #     untouched KEY UNIT                    whether no engine has opened a shard copy since its data were kept
 #     return KEY UNIT SHA256                give the stopped node all that is kept, once for each such name of an attempt
 #     free KEY UNIT                         delete all that is kept, and the newer data that `return` has put aside
 #     log UNIT LINES                        last lines of the engine's log and of the journal
 #     tidy KEY                              remove all that the verbs above have left on the host, but nothing that is kept
 
+PROTOCOL=3 # see compatibility.py
 # Not /var/lib/shardlift: a Shardlift server that runs as root on this host has its database there.
 STATE=/var/lib/shardlift-host PACKAGES=/var/lib/shardlift-host/packages
 UPLOADED=/run/shardlift-host # where Shardlift puts this program if nobody has installed it

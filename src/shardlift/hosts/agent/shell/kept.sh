@@ -16,6 +16,8 @@
 FOR_DATA="for name in $DATA_ENTRIES; do"
 PRESENT=$FOR_DATA' ! test -e $name && ! test -L $name || set -- "$@" $name; done'
 CACHE=shared_snapshot_cache # it can fill its disk, and an engine forgets its content at each start
+# The caches of searchable snapshots can fill a disk too, and the engine fetches them again from the repository.
+CACHES='(nodes/0/)?(cache|snapshot_cache|indices/[^/]+/[0-9]+/snapshot_cache)'
 # Lucene never changes such a file. Engines rewrite others in place, such as translog.ckp.
 LINKED='$1 ~ /^(nodes\/0\/)?indices\/[^\/]+\/[0-9]+\/index\/[^\/]+$/ && $1 !~ /\/write\.lock$/'
 
@@ -50,9 +52,12 @@ cannot() { # WHAT OUTPUT FOLDER
 # --- trees
 
 listing() { # FOLDER: print path, type, size and time of the data in it. After an error, it equals no whole listing.
+    skipped=$CACHES
+    test ! -d "$keeping/data" || test -e "$keeping/data/without-caches" || skipped=none # protocol 2 kept them
     {
-        within "$1" sh -c "$PRESENT"'
-            test $# = 0 || find "$@" -type d -printf "%p\td\n" -o ! -name '$CACHE' -printf "%p\t%y\t%s\t%T@\n"' </dev/null ||
+        within "$1" env "SKIPPED=$skipped" sh -c "$PRESENT"'
+            test $# = 0 || find "$@" -regextype posix-extended -regex "$SKIPPED" -prune -o -type d -printf "%p\td\n" \
+                -o ! -name '$CACHE' -printf "%p\t%y\t%s\t%T@\n"' </dev/null ||
             echo "$1 (unreadable)"
     } | sort
 }
@@ -111,8 +116,13 @@ need_unlocked() { # the data folder: also by an engine that a person has started
 need_keepable() {
     cp --version 2>/dev/null | grep -q GNU && find --version 2>/dev/null | grep -q GNU ||
         fail "this host lacks GNU's cp and find, which keep the data" "rely on a snapshot"
-    proven_data_paths | while IFS= read -r data; do need_fit; done || exit
+    proven_data_paths | while IFS= read -r data; do
+        need_fit
+        room "$data" $((2 * $(listing "$data" 2>/dev/null | copied_bytes))) "the rollback data" # a rollback copies them again
+    done || exit
 }
+
+copied_bytes() { awk -F '\t' "!($LINKED)"' { sum += $3 } END { printf "%.0f", sum }'; } # of the listing on standard input
 
 # --- keep
 
@@ -154,7 +164,8 @@ keep_data() {
     new=$keeping/data.new
     rm -rf "$keeping/data" "$new" && sync "$keeping" && remove_trees || cannot "replace the kept data" "" "$KEPT"
     trap 'rm -rf "$new"; remove_trees' EXIT
-    output=$({ mkdir "$new" && proven_data_paths >"$new/folders" && durable "$keeping/folders" <"$new/folders"; } 2>&1) ||
+    output=$({ mkdir "$new" && : >"$new/without-caches" &&
+        proven_data_paths >"$new/folders" && durable "$keeping/folders" <"$new/folders"; } 2>&1) ||
         cannot "keep the data" "$output" "$KEPT"
     each_folder "$new/folders" keep_tree
     need_stopped
@@ -208,6 +219,8 @@ verify_tree() {
     found=$(listing "$tree" 2>/dev/null | first_difference "$list") || found=.
     test -n "$found" || found=$(digests "$tree" "$list" 2>/dev/null | first_difference "${list%.*}.digests") || found=.
     test -z "$found" || damaged "the kept file $tree/$(echo "$found" | sed 's/	.*//; s/^[0-9a-f]\{64\}  //') has changed, is new, or is gone"
+    require_no_mount_in_entries "$data"
+    as_engine test -d "$data/$trees/next" || room "$data" "$(copied_bytes <"$list")" "the rollback"
 }
 
 untouched() { # No engine starts in the middle of a return, so what held at its beginning still holds.
@@ -258,7 +271,6 @@ return_to_kept() { # ATTEMPT
 remove_next() { as_engine rm -rf -- "$data/$trees/next"; }
 
 prepare_tree() {
-    require_no_mount_in_entries "$data"
     need_unlocked
     output=$(next_tree "$data/$trees/tree" "$keeping/data/$place.listing" 2>&1) ||
         cannot "bring back the data of $data" "$output" "$data"
@@ -272,44 +284,6 @@ rm -f "$newer/'$CACHE'" "$newer/nodes/0/'$CACHE'" && sync -f .'
 place_tree() {
     output=$(within "$data" sh -c "$SWAP" sh "$trees" 2>&1) && listing "$data" | cmp -s - "$keeping/data/$place.listing" ||
         cannot "bring back the data of $data" "$output" "$data"
-}
-
-return_configuration() { # Each kept file comes back. Of the newer ones, only those go that an engine reads unasked.
-    copy=$keeping/configuration
-    output=$({ rm -rf "$copy" && mkdir "$copy" && tar -C "$copy" --no-same-owner -xf "$task/$unit/config.tar"; } 2>&1) ||
-        cannot "unpack the kept configuration" "$output" "$KEPT"
-    find "$copy" -mindepth 1 -printf '%y %P\n' | while IFS= read -r entry; do
-        name=${entry#? } && return_entry "${entry%% *}" </dev/null || cannot "bring back $conf/$name" "" "$conf"
-    done || exit
-    within "$conf" find . ! -type d 2>/dev/null | grep -vxFf "$task/names" | while IFS= read -r name; do
-        name=${name#./}
-        case $name in
-        *.dpkg-* | *.rpmnew | *.rpmsave) beside rm -f -- "$conf/$name" ;;
-        jvm.options.d/*.options | *search.keystore | *search.yml) beside mv -fT -- "$conf/$name" "$conf/$name.newer" ;;
-        esac </dev/null || cannot "remove $conf/$name" "" "$conf"
-    done || exit
-    rm -rf "$copy"
-}
-
-beside() { locate && as_writer "$folder" "$@"; } # COMMAND ...: as who may write the file `name` of the configuration
-
-return_entry() { # TYPE of the file `name`
-    case $1 in
-    d) as_engine test -d "$conf/$name" || beside sh -c 'mkdir -m 750 "$2" && chgrp --reference="$1" "$2"' sh "$(dirname "$conf/$name")" "$conf/$name" ;;
-    l)
-        target=$(readlink -- "$copy/$name")
-        test "$(as_engine readlink -- "$conf/$name")" = "$target" || beside ln -sfT -- "$target" "$conf/$name"
-        ;;
-    f)
-        ! as_engine cat -- "$conf/$name" 2>/dev/null | cmp -s - "$copy/$name" || ! as_engine test -f "$conf/$name" || return 0
-        case $name in *.pem | *.crt | *.cer | *.key | *.p12 | *.pfx | *.jks) # someone has renewed it, and may need it again
-            ! as_engine test -e "$conf/$name" || beside mv -fT -- "$conf/$name" "$conf/$name.newer" || return
-            ;;
-        esac
-        ! as_engine test -L "$conf/$name" || beside rm -- "$conf/$name" || return
-        write_file "$(sha256sum <"$copy/$name" | cut -c 1-64)" <"$copy/$name"
-        ;;
-    esac
 }
 
 # --- free

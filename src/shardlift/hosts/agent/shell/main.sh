@@ -25,14 +25,14 @@ main() {
     rehearse) count $# 4 && valid_unit "$1" && valid_package "$2" "$3" && valid_choice "$4" ;;
     installing | tidy) count $# 1 && valid_key "$1" ;;
     backup | revert | finish | reboot | rebooted | pack | data-paths | empty | discard) count $# 2 && valid_key "$1" && valid_unit "$2" ;;
-    revertible | verify | untouched | free) count $# 2 && valid_key "$1" && valid_unit "$2" ;;
+    revertible | verify | rehearse-rollback | untouched | free) count $# 2 && valid_key "$1" && valid_unit "$2" ;;
     keep) count $# 3 && valid_key "$1" && valid_unit "$2" && valid_part "$3" ;;
     return) count $# 3 && valid_key "$1" && valid_unit "$2" && valid_digest "$3" ;;
     packed) count $# 4 && valid_key "$1" && valid_unit "$2" && valid_digest "$3" && valid_count PART "$4" ;;
     note) count $# 3 && valid_key "$1" && valid_unit "$2" && valid_digest "$3" ;;
     survey) count $# 2 && valid_address "$1" && valid_folder "$2" ;;
     enabled) count $# 3 && valid_key "$1" && valid_unit "$2" && valid_choice "$3" ;;
-    settle | install | install-now) count $# 4 && valid_key "$1" && valid_unit "$2" && valid_package "$3" "$4" ;;
+    settle | preflight | install | install-now) count $# 4 && valid_key "$1" && valid_unit "$2" && valid_package "$3" "$4" ;;
     read) count $# 2 && valid_unit "$1" && valid_name "$2" ;;
     saved) count $# 3 && valid_key "$1" && valid_unit "$2" && valid_name "$3" ;;
     write) count $# 4 && valid_key "$1" && valid_unit "$2" && valid_name "$3" && valid_digest "$4" ;;
@@ -41,7 +41,7 @@ main() {
     test "$(id -u)" = 0 ||
         fail "the host agent does not run as root" "run it with sudo; 'shardlift host sudoers' shows how"
     case $verb in
-    version) put digest "$(sha256sum "$0" | cut -c 1-64)" ;;
+    version) put digest "$(sha256sum "$0" | cut -c 1-64)" && put protocol $PROTOCOL ;;
     find) find_engine "$1" ;;
     log) log "$2" ;;
     plugins) describe && plugins ;;
@@ -50,14 +50,16 @@ main() {
     backup) backup && store_open_data_paths ;;
     data-paths) confirm_data_paths ;;
     note) note "$3" ;;
-    install) install_package ;;
-    install-now) install_now ;;
+    install) start_installation ;;
+    install-now) run_installation ;;
     receive | received) "$verb" "$4" ;;
     survey) survey "$1" "$2" ;;
     packed) packed "$3" "$4" ;;
     enabled) enabled "$3" ;;
     keep) open_kept && "keep_$3" ;;
-    verify | untouched) open_kept && "$verb" ;;
+    verify) open_kept && verify_unit ;;
+    untouched) open_kept && untouched ;;
+    rehearse-rollback) open_kept && rehearse_rollback ;;
     return) open_kept && return_unit "$3" ;;
     free) open_kept && free_unit ;;
     packaged) packaged_file ;;

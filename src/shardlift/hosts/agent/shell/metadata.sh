@@ -5,6 +5,7 @@
 # The service user reads and writes all of it. It cannot reach the folders of the copy by name, so root goes there first.
 COPY_MARK=.shardlift-rehearsal # only the folders of the copy have this file
 COPY_TRIES=20
+metadata_below='' # where the metadata is below each data path, if not at its top
 HEAP_PER_METADATA=32 # the files are compressed, and an engine holds them several times while it upgrades them
 
 # Elasticsearch 8 refuses names that it does not know there, and folders that it would overwrite.
@@ -35,7 +36,7 @@ copy_metadata() { # FOLDER: to the working folder. The node writes meanwhile, so
     return 1
 }
 
-in_data_copy() { place=$((place + 1)) && (cd "$REHEARSAL/data$place" && "$2" "$1"); } # FOLDER COMMAND
+in_data_copy() { place=$((place + 1)) && (cd "$REHEARSAL/data$place" && "$2" "$1$metadata_below"); } # FOLDER COMMAND
 
 in_data_copies() { # COMMAND: run it with each data folder, in the folder that the copy has in its place
     place=0 && for_each_path "$folders" in_data_copy "$1"

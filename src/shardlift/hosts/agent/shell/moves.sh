@@ -176,7 +176,7 @@ files_archive() { printf '%s\n' "$1" | sed -n 's,^/,,p' | tar -C / --format=gnu 
 
 pack() { # The answer is what `settle` needs to know.
     describe
-    pieces=$task/$unit/pieces format=${kind%% *} package=${kind#* }
+    pieces=$task/$unit/pieces package=${kind#* }
     rm -rf "$pieces" && mkdir -p "$pieces" || fail "the agent cannot write to $task" "check that disk"
     put_account
     places=$(put_places) system=$(system_files) linked=$(linked_files | roots_files)
@@ -185,7 +185,7 @@ pack() { # The answer is what `settle` needs to know.
         printf '%s\n' "$conf" "$places" | awk -F '\t' 'NR == 1 { print } $1 == "place" && ($2 != "repo" || $4 == "/") { print $3 }'
         for one in $system $linked; do above "$one"; done
     } | put_folders
-    ! is_held || put held yes
+    ! installation is_held || put held yes
     ! systemctl -q is-enabled $ANALYZER 2>/dev/null || put analyzer yes
     for one in $(removed_plugins); do put removed "$one"; done
     set -- --format=gnu --sort=name --hard-dereference -cf - .

@@ -8,6 +8,8 @@ next_start() {
     certificates
     interference
     put keystore "$(keystore)"
+    problem=$(check_data_paths "$(proven_data_paths)" 2>&1) ||
+        put unmovable "$(echo "$problem" | sed -n 's/^shardlift-host: //p')" "$(echo "$problem" | sed -n 's/^remedy: //p')"
     password_source
     edited_since_start
 }

@@ -16,7 +16,7 @@ REHEARSED=/run/shardlift-rehearsed REHEARSED_MINUTES=1440
 rehearsed() { # yes|no|unknown CAUSE: the answer
     put starts "$1"
     put cause "$2"
-    test "$1" != yes || tail -n +2 "$REHEARSED-$unit"
+    test "$1" != yes || is_rollback || tail -n +2 "$REHEARSED-$unit"
     test ! -s "$REHEARSAL/errors" || while read -r one; do put output "$one"; done <"$REHEARSAL/errors"
     exit 0
 }
@@ -37,7 +37,12 @@ rehearsal_possible() { # FOLDER: on the disk of its files
 
 rehearse() { # yes|no: whether the copy gets the metadata
     describe
-    folders=$(likely_data_paths) metadata_bytes=0
+    folders=$(likely_data_paths)
+    start_rehearsal "$1" lay_out_copy
+}
+
+start_rehearsal() { # yes|no FUNCTION that lays out the copy
+    metadata_bytes=0
     data=$(printf '%s\n' "$folders" | head -n 1)
     mkdir -p "$STATE"
     rehearsal_possible "$STATE"
@@ -50,7 +55,7 @@ rehearse() { # yes|no: whether the copy gets the metadata
     trap 'systemctl stop "$copy" 2>/dev/null; rm -rf "$REHEARSAL" "/run/systemd/system/${rights-none}"' EXIT
     trap 'exit 1' HUP INT TERM PIPE
     copy=shardlift-rehearsal-$$.service network=shardlift-rehearsal-$$-network.service
-    lay_out_copy
+    "$2"
     check_rights
     put start_limit "$(start_limit)"
     make_data_copies || rehearsed unknown "the agent cannot write to $REHEARSAL"
@@ -60,7 +65,7 @@ rehearse() { # yes|no: whether the copy gets the metadata
     readlink /proc/self/ns/net >"$REHEARSAL/outside"
     ip -o address show scope global >"$REHEARSAL/addresses"
     inputs=$(rehearsal_inputs 2>&1 | sha256sum)
-    ! is_rehearsed || { put earlier yes && rehearsed yes ''; }
+    is_rollback || ! is_rehearsed || { put earlier yes && rehearsed yes ''; }
     rm -f "$REHEARSED-$unit"
     copied_node >"$REHEARSAL/node"
     copied_unit >"/run/systemd/system/$copy"
@@ -73,12 +78,11 @@ lay_out_copy() { # its release, its configuration with the files on standard inp
     mkdir "$REHEARSAL/config"
     cat >"$REHEARSAL/replacements.tar"
     binds="$REHEARSAL/config:$conf"
-    format=${kind%% *}
     if test "$(installed_version)" != "$version"; then
-        need_staged
-        test "$format" = archive || room "$STATE" "$(unpacked_bytes)" "the rehearsal"
-        problem=$(unpack_for_rehearsal 2>&1) ||
-            rehearsed no "$(printf '%s\n' "$problem" | sed -n 's/^shardlift-host: //p')"
+        installation unpack "$REHEARSAL/new"
+        mkdir "$REHEARSAL/plugin-config"
+        problem=$(complete_release "$REHEARSAL/new$home" "$REHEARSAL/plugin-config" 2>&1) ||
+            rehearsed no "$(printf '%s\n' "$problem" | sed '/^remedy: /d; s/^shardlift-host: //' | paste -s -d ' ')"
         binds="$binds $REHEARSAL/new$home:$(readlink -f -- "$home")" # systemd mounts outer folders first
     fi
     copy_configuration || rehearsed unknown "the user $user cannot copy $conf"
@@ -106,42 +110,32 @@ rehearsal_inputs() { # print what decides whether the copy starts; a file's time
     cat /proc/sys/vm/max_map_count "$REHEARSAL/readonly"
 }
 
-unpack_for_rehearsal() {
-    test "$format" != archive || {
-        mkdir -p "$REHEARSAL/new${home%/*}" && unpack_archive "$REHEARSAL/new$home" && mkdir -p "$REHEARSAL/new$home/data" && return
-    }
-    (
-        umask 022 && mkdir "$REHEARSAL/new" && cd "$REHEARSAL/new" || exit
-        case $format in
-        deb) dpkg-deb -x "$(kept deb)" . ;;
-        rpm) rpm2cpio "$(kept rpm)" | cpio -idm --quiet ;;
-        esac
-    ) || fail "the package $package $version cannot be unpacked" "install it by hand on another host, and see what happens"
-    for one in $(removed_plugins); do rm -rf "$REHEARSAL/new$home/plugins/$one" "$REHEARSAL/new$home/bin/$one"; done
-    # shellcheck disable=SC2046 # several names
-    add_plugins "$REHEARSAL/new$home" $(plugins | awk -F '\t' '$4 == "extra" { print $2 }')
-}
-
 copy_configuration() { # as the service user, like dpkg: files that nobody has edited come from the new package
     chown "$user:$group" "$REHEARSAL/config" && cd "$REHEARSAL/config" || return
     as_engine tar -C "$conf" --ignore-failed-read -cf - . 2>/dev/null | as_engine tar -xf - || return
-    if test "$format" != archive && test -d "$REHEARSAL/new$conf"; then
-        packaged_configuration | while read -r file digest; do
+    if test -d "$REHEARSAL/new$conf" && installation list_configuration | grep -q .; then
+        installation list_configuration | while read -r file digest; do
             is_edited "$file" "$digest" || as_engine rm -f "./${file#"$conf"/}"
         done
         tar -C "$REHEARSAL/new$conf" -cf - . | as_engine tar --skip-old-files -xf - || return
     fi
+    test ! -d "$REHEARSAL/plugin-config" || tar -C "$REHEARSAL/plugin-config" -cf - . | as_engine tar --skip-old-files -xf - || return
     test ! -s "$REHEARSAL/replacements.tar" || as_engine tar -xf - <"$REHEARSAL/replacements.tar" || return
-    # Or the copy would rotate the running node's GC log.
-    as_engine find . -name '*.options' -exec sed -i "s|file=[^:, ]*/|file=/tmp/|" {} +
+    redirect_jvm_logs
     as_engine chmod 00700 .
     cd /
 }
 
+redirect_jvm_logs() { # in the working directory, or the copy would rotate the running node's GC log
+    as_engine find . -name '*.options' -exec sed -i "s|file=[^:, ]*/|file=/tmp/|" {} +
+}
+
 future() { # PATH: print where the content is that this file of the host will have after the installation
+    new=$REHEARSAL/restored$(readlink -f -- "${1%/*}")/${1##*/} # by a rollback
+    test ! -f "$new" || { echo "$new" && return; }
     for new in "$REHEARSAL/new$1" "$REHEARSAL/new/usr$1" "$REHEARSAL/new${1#/usr}"; do # /lib can be a link to /usr/lib
         test -f "$new" || continue
-        digest=$(packaged_configuration | awk -v file="$1" '$1 == file { print $2 }')
+        digest=$(installation list_configuration | awk -v file="$1" '$1 == file { print $2 }')
         test -n "$digest" && is_edited "$1" "$digest" || { echo "$new" && return; }
     done
     echo "$1"
@@ -342,7 +336,7 @@ watch_rehearsal() { # until two ports listen and one answers; the transport port
     check_copied_heap
     { printf '%s\n' "$inputs" && put seconds "$up"; } >"$REHEARSAL/result"
     check_copied_certificates
-    cat "$REHEARSAL/result" >"$REHEARSED-$unit"
+    is_rollback || cat "$REHEARSAL/result" >"$REHEARSED-$unit"
     rehearsed yes ''
 }
 
@@ -367,6 +361,7 @@ explain_rehearsal() { # the copy did not open its ports: find the cause in what 
     lacks=$(sed -n 's/^no sandbox: //p' "$REHEARSAL/out")
     test -z "$lacks" || rehearsed unknown "systemd does not give the copy of the node $lacks, so it must not start"
     test "$seconds" -lt $REHEARSAL_SECONDS || rehearsed unknown "the copy of the node did not start within $seconds s"
+    ! grep -aq CertificateExpiredException "$REHEARSAL/errors" || put tls failed
     cause=$(refused_index)
     test -z "$cause" || rehearsed no "$cause"
     for words in 'Likely root cause' '^\[1\]: |^bootstrap check failure' '^Caused by' 'fatal exception while' \
@@ -385,14 +380,16 @@ check_copied_heap() { # the copy has a small heap, but logs the node's own
         rehearsed no "the node's own heap, $own, is larger than the memory of this host"
 }
 
+report_tls_failure() { put tls failed && rehearsed no "$1"; } # CAUSE
+
 check_copied_certificates() { # an engine can start with an expired certificate, or with the key of another one
     for port in $ports; do
         nsenter -t "$pid" -n timeout 9 openssl s_client -connect "$port" </dev/null >"$REHEARSAL/tls" 2>&1
         openssl x509 -in "$REHEARSAL/tls" -out "$REHEARSAL/certificate" 2>/dev/null || continue
         openssl x509 -in "$REHEARSAL/certificate" -noout -checkend 0 >/dev/null ||
-            rehearsed no "the certificate at $port has expired, so other nodes refuse it"
+            report_tls_failure "the certificate at $port has expired, so other nodes refuse it"
         wrong=$(grep -a :error: "$REHEARSAL/tls" | grep -avi 'certificate required\|bad certificate\|unexpected eof')
-        test -z "$wrong" || rehearsed no "TLS fails at $port: $wrong"
+        test -z "$wrong" || report_tls_failure "TLS fails at $port: $wrong"
         put served "$port" "$(first_certificate <"$REHEARSAL/certificate")" >>"$REHEARSAL/result"
     done
 }

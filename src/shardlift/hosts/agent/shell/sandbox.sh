@@ -16,7 +16,7 @@ use_sandbox() { # from now on, the functions of the rehearsal work on the sandbo
 sandbox_room() {
     describe
     folders=$(likely_data_paths)
-    put installed "$(test "${kind%% *}" = archive && echo "$product" || echo "${kind#* }"):$(installed_version)"
+    put installed "$(installed_package):$(installed_version)"
     put kind "${kind%% *}"
     put memory_kib "$(available_kib)"
     test -d "$STATE" && disk=$STATE || disk=${STATE%/*}
@@ -26,7 +26,7 @@ sandbox_room() {
         test "$(as_engine stat -L -c %d -- "$folder")" != "$(stat -L -c %d "$disk")" || put beside_data yes
     done
     repositories | while IFS= read -r folder; do put repository "$folder"; done
-    packaged_configuration | while read -r file digest; do
+    installation list_configuration | while read -r file digest; do
         ! is_edited "$file" "$digest" || put edited "${file#"$conf"/}"
     done
     command -v bash >/dev/null || rehearsed unknown "this host lacks the program bash"
@@ -101,7 +101,7 @@ sandbox_start() { # MIB SECONDS yes|no FREE; yes: the node keeps the data of its
     test "$3" = yes || make_sandbox "$2" "$4"
     has_sandbox || no_sandbox
     systemctl stop "$copy" 2>/dev/null
-    rm -rf "$SANDBOX/config" "$SANDBOX/new" "$SANDBOX/out" "$SANDBOX/errors"
+    rm -rf "$SANDBOX/config" "$SANDBOX/new" "$SANDBOX/plugin-config" "$SANDBOX/out" "$SANDBOX/errors"
     lay_out_copy
     (cd "$SANDBOX/config" && as_engine rm -f "./$product.keystore")
     bind_data_copies

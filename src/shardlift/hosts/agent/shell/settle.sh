@@ -2,7 +2,7 @@
 
 listed() { sed -n "s/^$1$TAB//p" "$parcel"; } # NAME: print the values of these lines of the answer of `pack`
 
-arrived() { kept "$(listed "piece$TAB$1" | cut -f 2)"; } # KIND: print the file of the only piece of this kind
+arrived() { staged_file "$(listed "piece$TAB$1" | cut -f 2)"; } # KIND: print the file of the only piece of this kind
 
 settle() { # on a spare host, which has no such unit yet
     here=$task/$unit parcel=$task/$unit/parcel.new
@@ -22,13 +22,13 @@ settle() { # on a spare host, which has no such unit yet
     guard_on
     # shellcheck disable=SC2046 # several words
     add_account $(listed account)
-    unpack >/dev/null || exit
+    is_installed 2>/dev/null || run_installer >/dev/null
     settle_folders
     settle_configuration
     settle_files
     describe
     settle_plugins
-    test -z "$(listed held)" || is_held || hold
+    test -z "$(listed held)" || installation is_held || hold_package
     if test ! -e "$here/was-empty"; then # from now on, engine data in these directories is that of our node
         for_each_path "$(configured_data_paths)" require_empty
         configured_data_paths >"$here/was-empty"
@@ -176,38 +176,13 @@ restore_files() { # undo what `settle_files` has done with the files of the syst
 }
 
 settle_plugins() {
-    for one in $(listed removed) $(cat "$here/added-plugins" 2>/dev/null); do remove_plugin "$one"; done
+    for one in $(listed removed) $(cat "$here/added-plugins" 2>/dev/null); do remove_plugin "$home" "$one"; done
     listed piece | while IFS=$TAB read -r part one file; do
         case $part in plugins | bin) ;; *) continue ;; esac
         as_engine test -e "$home/plugins/$one" </dev/null || echo "$one" >>"$here/added-plugins"
-        open_piece "$(kept "$file")" "$home/$part/$one"
+        open_piece "$(staged_file "$file")" "$home/$part/$one"
         exchange "$home/$part/$one"
     done || exit
-}
-
-lock_file() { if is_dnf5; then echo "${VERSION_LOCKS##* }"; else echo "${VERSION_LOCKS%% *}"; fi; }
-
-hold() { # `hold` in the folder of the task has the locks of dnf from before
-    file=$(lock_file)
-    cat "$file" >"$here/hold" 2>/dev/null
-    case $format in
-    deb) apt-mark hold "$package" >/dev/null ;;
-    rpm) mkdir -p -m 755 "${file%/*}" && (umask 022 && version_lock >>"$file") ;;
-    esac || fail "the agent cannot hold the package $package" "hold it yourself, then retry"
-}
-
-version_lock() {
-    evr=$(rpm -q --qf '%{VERSION}-%{RELEASE}' "$package")
-    is_dnf5 || { echo "$package-0:$evr.*" && return; }
-    test -s "$here/hold" || echo 'version = "1.0"'
-    printf '\n[[packages]]\nname = "%s"\n[[packages.conditions]]\nkey = "evr"\ncomparator = "="\nvalue = "%s"\n' "$package" "$evr"
-}
-
-unhold() {
-    case $kind in
-    deb*) apt-mark unhold "${kind#* }" >/dev/null ;;
-    rpm*) if test -s "$here/hold"; then cat "$here/hold" >"$(lock_file)"; else rm -f "$(lock_file)"; fi ;;
-    esac
 }
 
 has_shards() { # FOLDER; kept data count too
@@ -235,18 +210,18 @@ unsettle() { # The node has not stayed on this host: leave it as it was. But a s
         for_each_path "$(cat "$here/was-empty")" clear_data_path
         for_each_path "$(paths logs | grep -xFf "$here/created" 2>/dev/null)" clear_logs
     fi
-    for one in $(cat "$here/added-plugins" 2>/dev/null); do remove_plugin "$one"; done
+    for one in $(cat "$here/added-plugins" 2>/dev/null); do remove_plugin "$home" "$one"; done
     restore_files
     remove_listed "$here/added-linked"
     # The release 3e474f9c kept only this list.
     test ! -e "$here/system.tar" || { tar -tf "$here/system.tar" | sed 's,^,/,' >"$here/added" && remove_listed "$here/added"; }
     clear_configuration
-    test ! -e "$here/hold" || unhold
+    test ! -e "$here/hold" || { package=$(installed_package) && installation unhold; }
     test ! -e "$here/adopted" || while IFS=$TAB read -r mode owner crowd path; do
         ! is_roots "$(above "$path")" || test -L "$path" || give "$mode" "$owner" "$crowd" "$path"
     done <"$here/adopted"
     if test -e "$here/installed"; then
-        case $kind in deb*) dpkg -P "${kind#* }" ;; rpm*) rpm -e "${kind#* }" ;; esac >/dev/null 2>&1
+        installation remove >/dev/null 2>&1
         as_writer "$(above "$conf")" rmdir -- "$conf" 2>/dev/null
         if test -n "$(tar -tf "$here/before.tar")"; then # people had created the folder
             as_writer "$(above "$conf")" mkdir -p -m 755 -- "$conf"

@@ -64,9 +64,4 @@ survey_path() { # PATH: path PATH STATE FOLDER MOUNT TYPE empty|filled. FOLDER: 
 
 has_files() { test -n "$(as_visitor "$1" find -H "$1" -name lost+found -prune -o ! -type d -print -quit 2>/dev/null)"; }
 
-has_package() { # whether the package of `kind` is completely installed
-    case $kind in
-    deb*) test "$(package_state 2>/dev/null)" = installed ;;
-    rpm*) rpm -q "${kind#* }" >/dev/null 2>&1 && test "$(package_state)" = installed ;;
-    esac
-}
+has_package() { format=${kind%% *} && test "$(package_state 2>/dev/null)" = installed; } # that of `kind`, completely

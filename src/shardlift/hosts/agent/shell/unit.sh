@@ -54,55 +54,9 @@ describe_folders() { # set load, user, group, home, product, prefix and conf of 
         fail "the configuration folder of $unit does not exist" "correct ${prefix}_PATH_CONF in the unit's environment"
 }
 
-describe() { # also set kind; for that, dpkg reads the lists of all files of the host
+describe() { # also set kind and format; for that, dpkg reads the lists of all files of the host
     describe_folders
-    kind=$(owner "$home/bin/$product")
-}
-
-owner() { # PATH: the kind and the name of the package that has this file
-    set -- "$(readlink -f -- "$1")"
-    if command -v dpkg-query >/dev/null && found=$(dpkg-query -S "$1" 2>/dev/null); then
-        printf 'deb %s' "${found%%[:,]*}"
-    elif command -v rpm >/dev/null && found=$(rpm -qf --qf '%{NAME}' "$1" 2>/dev/null); then
-        printf 'rpm %s' "$found"
-    else
-        printf 'archive '
-    fi
-}
-
-unpackaged() { # FILE ...: print those that are in no package
-    case $kind in
-    deb*) # one question for all, because each takes long
-        known=$(readlink -f -- "$@" | xargs -d '\n' dpkg-query -S 2>/dev/null | sed 's/.*: //')
-        for one; do printf '%s\n' "$known" | grep -qxF -- "$(readlink -f -- "$one")" || printf '%s\n' "$one"; done
-        ;;
-    rpm*) for one; do rpm -qf "$(readlink -f -- "$one")" >/dev/null 2>&1 || printf '%s\n' "$one"; done ;;
-    archive*) ;; # the next one must have all plugins of the present one: `unpack_archive` checks this
-    esac
-}
-
-installed_version() {
-    case $kind in
-    archive*) jar=$(ls "$home/lib" | grep -m 1 "^$product-[0-9].*jar$") && jar=${jar%.jar} && printf %s "${jar#*-}" ;;
-    deb*) dpkg-query -W -f '${Version}' "${kind#* }" ;;
-    rpm*) rpm -q --qf '%{VERSION}\n' "${kind#* }" | sort -V | tail -n 1 ;;
-    esac
-}
-
-package_state() { # dpkg's word; everything but `installed` needs a repair
-    case $kind in
-    archive*) test -z "$(find "$STATE/tasks" -path "*/$unit/exchanging" 2>/dev/null)" && echo installed || echo half-installed ;;
-    deb*) dpkg-query -W -f '${db:Status-Status}' "${kind#* }" 2>/dev/null ;;
-    # After an interruption, the database has both versions.
-    rpm*) test "$(rpm -q "${kind#* }" | wc -l)" = 1 && echo installed || echo half-installed ;;
-    esac
-}
-
-packaged_configuration() { # the configuration files of the package, each with the digest of its packaged content
-    case $kind in
-    deb*) dpkg-query -W -f '${Conffiles}\n' "${kind#* }" | awk 'NF && $3 != "obsolete" { print $1, $2 }' ;;
-    rpm*) rpm -q --qf '[%{FILENAMES} %{FILEDIGESTS} %{FILEFLAGS:fflags}\n]' "${kind#* }" | awk '$3 ~ /c/ { print $1, $2 }' ;;
-    esac
+    kind=$(detect_installation "$home/bin/$product") format=${kind%% *}
 }
 
 is_edited() { # FILE DIGEST: whether someone has edited or deleted this file of the package
@@ -134,7 +88,7 @@ find_engine() {
     home=${jar%/lib/*}
     test $product = opensearch && prefix=OPENSEARCH || prefix=ES
     conf=$(tr '\0' '\n' <"/proc/$pid/environ" | sed -n "s/^${prefix}_PATH_CONF=//p" | head -n 1)
-    kind=$(owner "$jar")
+    kind=$(detect_installation "$jar")
     ! grep -qE 'docker|libpod|containerd|kubepods|/lxc' "/proc/$pid/cgroup" || kind='container '
     put kind "${kind%% *}"
     put package "${kind#* }"
@@ -168,7 +122,7 @@ process() {
 installed() {
     describe
     put kind "${kind%% *}"
-    case $kind in archive*) put package "$product" ;; *) put package "${kind#* }" ;; esac
+    put package "$(installed_package)"
     put version "$(installed_version)"
     put state "$(package_state)"
     configured_data_paths | while IFS= read -r folder; do put data "$folder"; done
@@ -210,7 +164,7 @@ interference() { # name what restarts the engine, upgrades its package or rewrit
     name="($product|${unit%.service})"
     changes="systemctl [^|;&]*(start|stop|kill|mask|disable)[^|;&]* $name(\.service)?([^A-Za-z0-9@_.-]|\$)"
     changes="$changes|(service |/etc/init\.d/|invoke-rc\.d )$name [a-z-]*(start|stop)"
-    test "$format" = archive || is_held ||
+    installation is_held ||
         changes="$changes|(apt|apt-get|aptitude) [^|;&]*upgrade|(dnf|yum) ([^|;&]* )?(update|upgrade)( |\$)"
     # shellcheck disable=SC2086 # several folders
     if timeout 20 grep -rqsF "$product" $CONFIGURED; then
@@ -245,7 +199,7 @@ $(head -c 65536 "$script" | grep -Iv '^ *#')"
 }
 
 upgrades_alone() { # TIMER of the system: whether it upgrades the package of the engine
-    test "$format" != archive && ! is_held || return 1
+    ! installation is_held || return 1
     case $1 in
     apt-daily-upgrade.timer)
         is_unattended && printf '%s\n' "$settings" | grep -E '^Unattended-Upgrade::(Allowed-Origins|Origins-Pattern)' |
@@ -287,20 +241,9 @@ inspect() {
     for_each_path "$(printf '%s\n' / "$home" /var/lib /var/cache && likely_data_paths)" free |
         sort -u | while read -r bytes path; do put free "$path" "$bytes"; done
     plugins
-    case $kind in archive*) ;; *) inspect_package ;; esac
+    for name in "$product.yml" jvm.options log4j2.properties; do as_engine test ! -L "$conf/$name" || put linked "$name"; done
+    installation inspect
     put clock "$(date +%s)" # as the last line, because Shardlift compares it with its own
-}
-
-inspect_package() {
-    packaged_configuration | while read -r file digest; do ! is_edited "$file" "$digest" || put edited "$file"; done
-    ! is_held || put held yes
-    test $format = rpm || pin=$(apt-cache policy "$package" | sed -n 's/^ *Package pin: //p')
-    test -z "${pin-}" || put pinned "$pin"
-    refresh
-    problem=$(source_problem "$output" 2>&1 | sed -n 's/^shardlift-host: //p')
-    broken=$(broken_sources "$output")
-    put source "${problem:-answers}"
-    for number in $(offered); do put offered "$number"; done
 }
 
 log() {

@@ -1,0 +1,58 @@
+"""Protocol versions of the host agent, and what Shardlift may ask of an installed agent that it cannot replace.
+
+Raise `PROTOCOL`, here and in `shell/head.sh`, when Shardlift starts to rely on a new verb or on new behaviour. An agent
+keeps the verbs of earlier protocols, so it can be installed before all servers are updated.
+"""
+
+from __future__ import annotations
+
+from shardlift.errors import DriverError
+from shardlift.hosts.agent.node import Answer
+from shardlift.text.printed import command
+
+AGENT = "/usr/local/sbin/shardlift-host"
+PROTOCOL = 3
+# These agents report only their digest.
+_RELEASED = {
+    "c34546ce4e4525dbfaa7321cd168f71ecb77971d026d6ccb5d0061ad8751487b": 1,  # 3e474f9c
+    "5696e2336ee693cc8bb4b78aa163e7c1ce2f26f1b4af996553022bccdb0cac5a": 2,  # 1f3a1b29
+}
+# Before protocol 3, `empty`, `discard` and the cleanup after `settle` delete everything in a guessed directory.
+_FEATURES = (
+    (2, "check the next start", "startable rebooted note"),
+    (2, "handle rollback data", "keepable keep verify untouched return free"),
+    (2, "run a comparison", "sandbox-room sandbox-start ask sandbox-end"),
+    (2, "move a node", "footprint survey pack packed"),
+    (3, "receive a node safely", "settle"),
+    (3, "empty a node safely", "revertible data-paths empty discard"),
+    (3, "rehearse a rollback", "rehearse-rollback"),
+    (3, "check the package manager", "preflight"),
+)
+REQUIREMENTS = {verb: (protocol, purpose) for protocol, purpose, verbs in _FEATURES for verb in verbs.split()}
+"""The first protocol in which a verb exists and is safe, and what it is for. Protocol 1 has all others."""
+OPTIONAL_VERBS = frozenset({"rebooted", "note", "sandbox-end", "discard", "preflight"})
+"""A task continues without these."""
+
+
+class OutdatedAgentError(DriverError):
+    """The installed agent is too old for this work. Nothing has run on the host."""
+
+    def __init__(self, host: str, purpose: str) -> None:
+        update = install_command("shardlift host agent", "shardlift-host", 755, AGENT, host)
+        super().__init__(
+            f"{host}: the host agent {AGENT} is too old to {purpose}",
+            remedy=f"update it as a user with full sudo permissions: `{update}`",
+        )
+
+
+def read_protocol(version: Answer) -> int:
+    """Return the protocol from the response to `version`, or 0 for an unknown agent."""
+    reported = version.text("protocol")
+    return int(reported) if reported.isdecimal() else _RELEASED.get(version.text("digest"), 0)
+
+
+def install_command(source: str, name: str, mode: int, path: str, host: str = "HOST") -> str:
+    """Return a command that installs the output of `source` on a host, even if sudo prompts for a password."""
+    copy = command("sudo install -o root -g root -m {} {} {} && rm {}", mode, name, path, name)
+    target = f"[{host}]:" if ":" in host else f"{host}:"
+    return source + command(" >{} && scp {} {} && ssh -t {} {}", name, name, target, host, copy)

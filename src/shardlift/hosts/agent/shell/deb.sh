@@ -1,0 +1,100 @@
+# --- installation type: deb, with dpkg and apt
+APT_CACHE=/var/cache/apt/archives DPKG_DATABASE=/var/lib/dpkg
+
+deb_owner() { # FILE
+    local found
+    found=$(dpkg-query -S "$1" 2>/dev/null) && echo "${found%%[:,]*}"
+}
+
+deb_version() { dpkg-query -W -f '${Version}' "${kind#* }"; }
+
+deb_state() { dpkg-query -W -f '${db:Status-Status}' "${kind#* }" 2>/dev/null; }
+
+deb_list_files() { dpkg-query -L "${kind#* }"; }
+
+deb_list_configuration() { dpkg-query -W -f '${Conffiles}\n' "${kind#* }" | awk 'NF && $3 != "obsolete" { print $1, $2 }'; }
+
+deb_unpackaged() { # one query for all files, because each is slow
+    local owned file
+    owned=$(readlink -f -- "$@" | xargs -d '\n' dpkg-query -S 2>/dev/null | sed 's/.*: //')
+    for file; do is_listed "$(readlink -f -- "$file")" "$owned" || printf '%s\n' "$file"; done
+}
+
+deb_is_held() { test "$(dpkg-query -W -f '${db:Status-Want}' "$package" 2>/dev/null)" = hold; }
+
+deb_inspect() {
+    local pin
+    pin=$(apt-cache policy "$package" | sed -n 's/^ *Package pin: //p')
+    test -z "$pin" || put pinned "$pin"
+    inspect_package
+}
+
+deb_read_default() { dpkg-deb --fsys-tarfile "$(staged_file deb)" | tar -xOf - --occurrence=1 "./etc/$package/$1"; }
+
+deb_default_data_path() { echo "/var/lib/$product"; }
+deb_unpack() { unpack_package "$1"; }
+deb_preflight() { preflight_package; }
+deb_install() { install_package; }
+deb_find_release() { find_package; }
+deb_save() { save_package; }
+deb_is_intact() { is_package_intact; }
+deb_restore() { restore_package; }
+
+# --- what packages.sh and sources.sh need of a package manager
+
+deb_identify() { dpkg-deb -f "$1" Package Version | sed 's/.*: //' | xargs; } # FILE: print name and version
+
+deb_size() { dpkg-deb -f "$1" Installed-Size | awk '{ printf "%.0f", $1 * 1024 }'; } # FILE: print the installed bytes
+
+deb_extract() { dpkg-deb -x "$1" .; } # FILE
+
+deb_installer() { echo dpkg --force-confold -i; }
+
+deb_verify() { dpkg --verify "$package"; }
+
+deb_remove() { dpkg -P "${kind#* }"; }
+
+deb_lock_files() { printf '%s\n' "$DPKG_DATABASE/lock-frontend" "$DPKG_DATABASE/lock"; }
+
+deb_hold() { apt-mark hold "$package" >/dev/null; }
+
+deb_move_hold() { deb_hold; } # dpkg has removed it
+
+deb_unhold() { apt-mark unhold "${kind#* }" >/dev/null; }
+
+deb_find_cached() {
+    local file
+    is_roots "$APT_CACHE" || return
+    find "$APT_CACHE" -maxdepth 1 -type f -name "${package}_${version}_*.deb" | while read -r file; do
+        test "$(deb_identify "$file" 2>/dev/null)" != "$package $version" || echo "$file"
+    done | grep -m 1 .
+}
+
+deb_refresh_command() { echo 'apt-get update'; }
+
+deb_refresh() { patient apt-get update -o Acquire::Retries=1 -o Acquire::http::Timeout=20 -o Acquire::https::Timeout=20; }
+
+list_apt_sources() { apt-cache madison "$package" | awk '{ print $5 }' | sort -u; }
+
+list_apt_errors() { printf '%s\n' "$1" | grep -E '^(W|E|Err)' | grep -F "$2"; } # OUTPUT URLS
+
+deb_source_errors() { # OUTPUT of `refresh`. If no source has the package yet, any source could be the broken one.
+    list_apt_errors "$1" "$(list_apt_sources | grep . || echo :)"
+}
+
+deb_offered() { # OUTPUT of `refresh`: skip the sources that failed, whose old index apt still has
+    local broken='' url
+    for url in $(list_apt_sources); do ! list_apt_errors "$1" "$url" >/dev/null || broken="$broken $url "; done
+    apt-cache madison "$package" | awk -v broken="$broken" '!index(broken, " " $5 " ") { print $3 }'
+}
+
+deb_download() { # into `work`
+    local others size
+    others=$(apt-get -s -y --allow-change-held-packages --allow-downgrades install "$package=$version" 2>/dev/null |
+        awk -v own="$package" '/^(Inst|Remv) / && $2 != own { print $2 ($1 == "Remv" ? "-" : "") }' | sort -u | xargs)
+    test -z "$others" || # to apt-get install, a final - means to remove
+        fail "$package $version would also install, or with - remove: $others" "run: apt-get install $others"
+    size=$(apt-cache show "$package=$version" | sed -n 's/^Size: //p' | head -n 1)
+    room "$PACKAGES" "$size" "the package"
+    output=$(cd "$work" && apt-get download "$package=$version" 2>&1 </dev/null)
+}

@@ -1,0 +1,106 @@
+# --- the systemd job that installs a release or restores the saved one. It survives a lost connection.
+
+job_state() { # none, running, interrupted, failed, or `done VERSION`
+    case $(systemctl show -p ActiveState -- "shardlift-install-$key.service") in
+    *=active | *=activating | *=deactivating) echo running ;;
+    *) cat "$task/ended" 2>/dev/null || { test -e "$task/output" && echo interrupted || echo none; } ;;
+    esac
+}
+
+is_running() { test "$(job_state)" = running; }
+
+start_installation() {
+    local other plugin
+    describe
+    need_backup
+    need_whole
+    test "$(installed_package)" = "$package" || fail "$unit does not belong to the package $package, but to: $kind" \
+        "upgrade this host by hand: shardlift upgrade CLUSTER --by-hand"
+    put before "$(installed_version)" "$(package_state)"
+    case $(job_state)-$(installed_version) in running-* | "done $version-$version") return ;; esac
+    : >"$task/$unit/changed"
+    # If the installation cannot begin, anything may start the current version.
+    trap 'test "$(package_state)" != installed || test -e "$task/$unit/incomplete" || guard_off' EXIT
+    need_stopped
+    # Whole arguments, or /opt/search would also match /opt/search-warm.
+    for other in $(engines_with -zxF -e "-Des.path.home=$home" -e "-Dopensearch.path.home=$home"); do
+        test "$(cat "/proc/$other/comm" 2>/dev/null)" != java ||
+            fail "another engine still runs from $home: process $other" "stop all engines of this package first"
+    done
+    if ! is_saved_version; then
+        need_staged
+        for plugin in $(extra_plugins); do require_plugin "$plugin"; done
+    fi
+    systemctl reset-failed "shardlift-install-$key.service" 2>/dev/null
+    rm -f "$task/ended"
+    : >"$task/output"
+    test -e "$task/begun" || : >"$task/begun"
+    guard_on
+    need_stopped # another program may have started it since
+    # A shutdown waits for the end of the installation.
+    output=$(systemd-run --unit="shardlift-install-$key" -p KillMode=mixed -p TimeoutStopSec=600 \
+        /bin/sh "$(readlink -f -- "$0")" install-now "$key" "$unit" "$package" "$version" 2>&1) ||
+        fail "systemd does not start the installation: $output" "run: systemctl status shardlift-install-$key"
+    trap - EXIT
+}
+
+run_installation() { # as the job. `incomplete` exists while the node may have a mix of two releases.
+    result=failed
+    trap '' TERM
+    trap end_installation EXIT
+    exec >>"$task/output" 2>&1 </dev/null
+    describe
+    installation preflight
+    durable "$task/$unit/incomplete" </dev/null || fail "cannot write to $task" "check that disk, then retry"
+    if is_saved_version; then
+        restore_installation
+        # The operator may now repair the files, and the next backup must include that.
+        rm -f "$task/$unit/changed" && : >"$task/$unit/reverted"
+    else
+        install_release
+    fi
+    rm "$task/$unit/incomplete"
+    result="done $version"
+}
+
+install_release() {
+    test ! -e "$task/analyzer" || systemctl stop "$ANALYZER" # it runs the programs that change now
+    watch_configuration
+    installation install || exit
+    record_installed_files
+    remove_demo_certificates
+    ! needs_new_keystore || upgrade_keystore || echo "the keystore stays as it is"
+}
+
+has_saved_programs() {
+    local version
+    version=$(cat "$task/$unit/version") && installation is_intact
+}
+
+end_installation() { # after a failure, the engine may start if nothing has changed
+    if test -e "$task/$unit/incomplete"; then
+        (record_installed_files)
+        is_saved_version || list_installed_files | grep -q . || ! has_saved_programs || rm "$task/$unit/incomplete"
+    fi
+    test -e "$task/$unit/incomplete" || test "$(package_state)" != installed || echo '# complete' >>"$(guard)"
+    echo "$result" >"$task/ended"
+}
+
+installing() {
+    ! is_running || { while_true 3 test ! -e "$task/ended" && test -e "$task/ended" && while_true 1 is_running; }
+    # shellcheck disable=SC2046 # `done VERSION` is two words
+    put state $(job_state)
+    test -e "$task/output" || return 0
+    test -z "$(find "$task" -maxdepth 2 -name incomplete)" || put incomplete yes
+    sed -n 's/^shardlift-host: /failure	/p; s/^remedy: /remedy	/p' "$task/output" | tail -n 2
+    tail -n 20 "$task/output" | while read -r one; do put output "$one"; done
+}
+
+finish() {
+    need_complete
+    guard_off
+    resume_analyzer
+    # The new version is back after the way back: the old one has refused.
+    test ! -e "$task/$unit/reverted" || mv "$task/$unit/reverted" "$task/$unit/refused"
+    test ! -e "$task/$unit/proposed" || while read -r one; do put proposed "$one"; done <"$task/$unit/proposed"
+}

@@ -1,0 +1,100 @@
+# --- plugins that a release does not include, and included ones that the operator has removed
+
+extra_plugins() { awk -F '\t' '$4 == "extra" { print $2 }' "$task/$unit/plugins"; }
+
+removed_plugins() { # each new package would install them again
+    local plugin
+    installation list_files | sed -n "s,^$home/plugins/\([^/]*\)/plugin-descriptor.properties$,\1,p" | while read -r plugin; do
+        as_engine test -e "$home/plugins/$plugin" || echo "$plugin"
+    done
+}
+
+is_built_in() { # NAME: whether this plugin has become a module of the engine
+    test "$package" = elasticsearch && test "${version%%.*}" -ge 8 &&
+        case $1 in ingest-attachment | repository-azure | repository-gcs | repository-s3) : ;; *) false ;; esac
+}
+
+require_plugin() { # NAME
+    is_built_in "$1" || test -e "$(staged_file "$1")" ||
+        fail "$package $version comes without the plugin $1, which this node has" \
+            "download the plugin for $version, and give it to Shardlift: shardlift image add FILE"
+}
+
+add_plugin() { # HOME CONFIGURATION NAME: unpack a staged plugin into these directories
+    local target part
+    ! is_built_in "$3" || return 0
+    require_plugin "$3"
+    target=$(readlink -f -- "$1")
+    for part in $(tar -tf "$(staged_file "$3")" | cut -d / -f 1 | sort -u); do
+        case $part in
+        plugins | bin)
+            test -d "$target/$part" || as_writer "$target" mkdir -m 755 "$target/$part"
+            (umask 022 && as_writer "$target/$part" tar -C "$target" --no-same-owner -xf - "$part")
+            ;;
+        # Existing files belong to the operator.
+        config) as_writer "$2" tar -C "$2" --no-same-owner --skip-old-files --strip-components=1 -xf - config ;;
+        esac <"$(staged_file "$3")" || fail "cannot unpack the plugin $3 to $target" "check the disk there"
+    done
+}
+
+complete_release() { # HOME CONFIGURATION: give an unpacked release the node's set of plugins
+    local plugin packaged
+    test ! -e "$home/modules/x-pack-security" || test -e "$1/modules/x-pack-security" ||
+        fail "the archive of $package $version lacks x-pack-security, which this node has" \
+            "add the vendor's complete archive: shardlift image add FILE"
+    for plugin in $(removed_plugins); do remove_plugin "$1" "$plugin"; done
+    packaged=$(installation list_files)
+    for plugin in $(as_engine ls "$home/plugins"); do
+        test -e "$1/plugins/$plugin" || is_listed "$home/plugins/$plugin/plugin-descriptor.properties" "$packaged" ||
+            add_plugin "$1" "$2" "$plugin"
+    done
+}
+
+remove_plugin() { # HOME NAME
+    local part
+    case $2 in '' | . | .. | */*) return 0 ;; esac
+    for part in plugins bin; do
+        test -d "$1/$part/$2" || continue # a file in bin is a program of the engine
+        require_no_mount "$1/$part/$2"
+        as_writer "$1/$part" rm -rf --one-file-system -- "$1/$part/$2"
+    done
+}
+
+save_plugin() { # NAME. The same user reads and writes each directory, so nobody gains permissions.
+    local part
+    for part in plugins bin; do
+        ! as_engine test -e "$home/$part/$1" ||
+            as_writer "$home/$part" tar -C "$home" -cf - "$part/$1" >"$task/$unit/$part.$1" ||
+            fail "cannot save the plugin $1" "check the disk at $STATE"
+    done
+}
+
+restore_plugin() { # HOME NAME
+    local part
+    for part in plugins bin; do
+        test ! -e "$task/$unit/$part.$2" ||
+            (umask 022 && as_writer "$1/$part" tar -C "$1" --no-same-owner -xf - "$part/$2") <"$task/$unit/$part.$2" ||
+            fail "cannot unpack the plugin $2 to $1" "check the disk there"
+    done
+}
+
+replace_plugins() { # HOME: after a package has been installed there. A plugin must have exactly the engine's version.
+    local plugin removed
+    removed=$(cat "$task/$unit/removed" 2>/dev/null)
+    for plugin in $removed; do remove_plugin "$1" "$plugin"; done
+    for plugin in $(extra_plugins); do
+        remove_plugin "$1" "$plugin"
+        if is_saved_version; then restore_plugin "$1" "$plugin"; else add_plugin "$1" "$conf" "$plugin"; fi
+    done
+}
+
+set_aside_added_plugins() { # those installed since the backup: the old version would refuse them
+    local plugin known
+    known=$(cut -f 2 "$task/$unit/plugins" && cat "$task/$unit/removed" 2>/dev/null)
+    for plugin in $(as_engine ls "$home/plugins"); do
+        ! is_listed "$plugin" "$known" || continue
+        set_aside "$home/plugins/$plugin.tar" as_engine tar -C "$home" --ignore-failed-read -cf - "plugins/$plugin" "bin/$plugin" ||
+            fail "cannot set the plugin $plugin aside" "check the disk at $REPLACED, then retry"
+        remove_plugin "$home" "$plugin"
+    done
+}

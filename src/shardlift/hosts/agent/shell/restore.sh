@@ -1,0 +1,116 @@
+# --- one save and one restore of a unit's installation: programs, plugins, configuration and unit files.
+# Reverting a failed node, rejecting a canary and rolling back all use them, and differ only in the data: a revert
+# leaves it, a rejection empties it (data_paths.sh), and a rollback restores it (kept.sh).
+#
+# TASK/UNIT has config.tar, version, engine, plugins, removed, installed-files, and an archive of each extra plugin.
+# `saved_state` has names, entries, link, files/ and was-held. A backup by an earlier agent can lack any of these five,
+# and installed-files.
+REPLACED=/var/lib/shardlift-replaced # only the operator deletes it
+
+save_installation() { # everything but config.tar and the programs, which only rollback data includes
+    local state plugin file package
+    state=$(saved_state) package=$(installed_package)
+    (cd "$task/$unit" && rm -rf reverted refused installed-files before-installation "$state/files" "$state/was-held")
+    readlink -f -- "$home" >"$task/$unit/engine"
+    installed_version >"$task/$unit/version"
+    plugins >"$task/$unit/plugins"
+    removed_plugins >"$task/$unit/removed"
+    ! systemctl -q is-active "$ANALYZER" || : >"$task/analyzer"
+    ! installation is_held || : >"$state/was-held"
+    readlink -- "$home" >"$state/link"
+    as_engine ls -A "$home/" >"$state/entries"
+    within "$conf" find . >"$state/names" 2>/dev/null
+    for plugin in $(extra_plugins); do save_plugin "$plugin"; done
+    mkdir "$state/files"
+    unit_files | grep -v "^$conf/" | roots_files | while read -r file; do
+        mkdir -p "$state/files${file%/*}" && cp -pLT -- "$file" "$state/files$file" || exit
+    done || fail "cannot save the files of $unit" "check the disk at $state, then retry"
+}
+
+restore_installation() { # the node is stopped, and `version` is the saved one
+    installation preflight
+    systemctl stop "$ANALYZER" 2>/dev/null
+    record_installed_files
+    rm -f "$task/$unit/settings" # of an interrupted installation; the saved file replaces it
+    restore_configuration        # the scripts of the old package must find the old keystore
+    restore_unit_files
+    watch_configuration
+    installation restore
+    record_installed_files
+    restore_configuration # these scripts also edit and add files
+    restore_unit_files
+    rm -f "$task/$unit/proposed"
+    systemctl daemon-reload
+    { sync -f /etc /var/lib && as_engine sync -f "$home" "$conf"; } || # rpm does not sync
+        fail "cannot flush the restored files to disk" "check the disks, then retry"
+}
+
+restore_unit_files() {
+    local saved file
+    saved=$(saved_state)/files
+    test -d "$saved" || return 0
+    find "$saved" -type f -printf '/%P\n' | while read -r file; do
+        cmp -s "$saved$file" "$file" || restore_unit_file "$saved$file" "$file" ||
+            fail "cannot restore $file" "check that only root can write to its directory, then retry"
+    done || exit
+}
+
+restore_unit_file() { # SAVED PATH
+    local real
+    real=$(readlink -m -- "$2")
+    test -e "${real%/*}" || { is_roots "$(above "${real%/*}")" && mkdir -m 755 -- "${real%/*}"; }
+    is_roots "$(above "$2")" && is_roots "$(above "$real")" || return
+    if test -e "$real"; then
+        test -f "$real" || return 0 # the operator has masked it with a link to /dev/null
+        set_aside "$2" cat -- "$real" || return
+    fi
+    cp -pT -- "$1" "$real.shardlift-new" && sync "$real.shardlift-new" && mv -T -- "$real.shardlift-new" "$real"
+}
+
+# --- what an installation does to the configuration directory. No package lists the files that its scripts write.
+
+digest_configuration() { within "$conf" find . -type f -readable -exec sha256sum {} + 2>/dev/null | sed 's,  \./, ,' | sort; }
+
+watch_configuration() { test -e "$task/$unit/before-installation" || digest_configuration | durable "$task/$unit/before-installation"; }
+
+record_installed_files() { # since `watch_configuration`; also in the rollback data, which outlives the task
+    local before="$task/$unit/before-installation" release
+    test -e "$before" || return 0
+    digest_configuration | comm -13 "$before" - >>"$task/$unit/installed-files" && rm "$before"
+    for release in $(set +f && echo "$KEPT/$key"-*/release/"$unit"); do
+        test ! -d "$release" || cp "$task/$unit/installed-files" "$release/"
+    done
+}
+
+list_installed_files() { cat "$task/$unit/installed-files" 2>/dev/null; }
+
+# OpenSearch's demo installer writes its certificates again if the node's own have the demo's names. The node then
+# refuses to start. The rehearsal cannot find that, because it runs no package script.
+remove_demo_certificates() {
+    local copy="$task/$unit/configuration" added file
+    added=$(list_installed_files | cut -d ' ' -f 2- | grep -xE '(kirk|esnode)(-key)?\.pem|root-ca\.pem|securityadmin_demo\.sh') || return 0
+    unpack_saved_configuration "$copy"
+    for file in $added; do
+        is_from_installation "$file" || continue
+        if test -e "$copy/$file" || test -L "$copy/$file"; then
+            restore_entry "$copy" "$file"
+        elif must_remove "$copy" "$file"; then
+            remove_entry "$copy" "$file"
+        fi || fail "cannot remove the demo certificate $conf/$file" "move it away, then retry"
+    done
+    rm -rf "$copy"
+}
+
+# --- verbs
+
+revert() {
+    need_backup
+    test ! -e "$task/$unit/refused" || put refused yes
+}
+
+revertible() {
+    test -e "$task/$unit/config.tar" ||
+        fail "the backup that the upgrade has made of $unit is gone" "put $task back, if you have a copy"
+    describe
+    check_data_paths "$(proven_data_paths)"
+}

@@ -1,0 +1,159 @@
+# --- installation type: rpm, with rpm and dnf or dnf5
+
+rpm_owner() { rpm -qf --qf '%{NAME}' "$1" 2>/dev/null; } # FILE
+
+rpm_version() { rpm -q --qf '%{VERSION}\n' "${kind#* }" | sort -V | tail -n 1; }
+
+rpm_state() { # after an interruption, the database has both versions
+    local found
+    found=$(rpm -q "${kind#* }" 2>/dev/null) || return
+    test "$(printf '%s\n' "$found" | wc -l)" = 1 && echo installed || echo half-installed
+}
+
+rpm_list_files() { rpm -ql "${kind#* }"; }
+
+rpm_list_configuration() {
+    rpm -q --qf '[%{FILENAMES} %{FILEDIGESTS} %{FILEFLAGS:fflags}\n]' "${kind#* }" | awk '$3 ~ /c/ { print $1, $2 }'
+}
+
+rpm_unpackaged() {
+    local file
+    for file; do rpm_owner "$(readlink -f -- "$file")" >/dev/null || printf '%s\n' "$file"; done
+}
+
+# shellcheck disable=SC2086 # several files
+rpm_is_held() { grep -qsE "^([0-9]+:)?$package-|^name *= *\"$package\"" $VERSION_LOCKS; }
+
+rpm_read_default() {
+    rpm -qpl "$(staged_file rpm)" | grep -qxF "/etc/$package/$1" &&
+        rpm2cpio "$(staged_file rpm)" | cpio -i --quiet --to-stdout "./etc/$package/$1"
+}
+
+rpm_inspect() { inspect_package; }
+rpm_default_data_path() { echo "/var/lib/$product"; }
+rpm_unpack() { unpack_package "$1"; }
+rpm_preflight() { preflight_package; }
+rpm_install() { install_package; }
+rpm_find_release() { find_package; }
+rpm_save() { save_package; }
+rpm_is_intact() { is_package_intact; }
+rpm_restore() { restore_package; }
+
+# --- what packages.sh and sources.sh need of a package manager
+
+rpm_identify() { rpm -qp --qf '%{NAME} %{VERSION}' "$1"; } # FILE
+
+rpm_size() { rpm -qp --qf '%{SIZE}' "$1" 2>/dev/null; } # FILE
+
+rpm_extract() { rpm2cpio "$1" | cpio -idm --quiet; } # FILE
+
+rpm_installer() { echo rpm -U --oldpackage --replacepkgs; }
+
+rpm_verify() { rpm -V --nodeps --noscripts "$package"; }
+
+rpm_remove() { rpm -e "${kind#* }"; }
+
+rpm_lock_files() { rpm --eval '%{_rpmlock_path}'; }
+
+version_lock_file() { if is_dnf5; then echo "${VERSION_LOCKS##* }"; else echo "${VERSION_LOCKS%% *}"; fi; }
+
+print_version_lock() {
+    local release
+    release=$(rpm -q --qf '%{VERSION}-%{RELEASE}' "$package")
+    is_dnf5 || { echo "$package-0:$release.*" && return; }
+    test -s "$task/$unit/hold" || echo 'version = "1.0"'
+    printf '\n[[packages]]\nname = "%s"\n[[packages.conditions]]\nkey = "evr"\ncomparator = "="\nvalue = "%s"\n' \
+        "$package" "$release"
+}
+
+rpm_hold() { # `hold` gets the previous version locks
+    local file
+    file=$(version_lock_file)
+    cat "$file" >"$task/$unit/hold" 2>/dev/null
+    (umask 022 && mkdir -p "${file%/*}" && print_version_lock >>"$file")
+}
+
+rpm_move_hold() { # PREVIOUS_VERSION, which the lock still specifies
+    local file previous
+    previous=$(echo "$1" | sed 's/\./\\./g')
+    for file in $VERSION_LOCKS; do
+        test ! -e "$file" || sed -i -E -e "/^([0-9]+:)?$package-[0-9]/s/$previous/$version/" \
+            -e "/^name *= *\"$package\"/,/^\[\[packages\]\]/s/$previous/$version/" "$file"
+    done
+}
+
+rpm_unhold() { # unless the operator has edited the locks since
+    local file
+    file=$(version_lock_file)
+    { cat "$task/$unit/hold" && print_version_lock; } | cmp -s - "$file" || return 0
+    if test -s "$task/$unit/hold"; then cat "$task/$unit/hold" >"$file"; else rm -f "$file"; fi
+}
+
+rpm_find_cached() { false; } # dnf deletes a package after its installation
+
+rpm_refresh_command() { echo 'dnf makecache'; }
+
+rpm_refresh() {
+    local problem
+    set -- --setopt=timeout=20 --setopt=retries=1 --refresh makecache
+    run_dnf "$@" || locked "$output" || { problem=$output && run_dnf_anyway "$@" && output=$problem; }
+}
+
+rpm_source_errors() { printf '%s\n' "$1" | grep -E '^ *- |^Error:|^Failed to download'; } # OUTPUT of `refresh`
+
+rpm_offered() {
+    run_dnf_anyway --cacheonly repoquery --queryformat '%{version}\n' "$package" && printf '%s\n' "$output" | grep '^[0-9]'
+}
+
+rpm_download() { # into `work`. dnf checks the signature, and also downloads the dependencies.
+    local action
+    room "$PACKAGES" 1073741824 "the package"
+    if is_dnf5; then
+        download_with_dnf5
+        return
+    fi
+    for action in install downgrade reinstall; do # for the installed version, the first two succeed and do nothing
+        run_dnf_anyway --assumeyes --downloadonly --downloaddir="$work" "$action" "$package-$version" &&
+            find "$work" -name '*.rpm' | grep -q . && return
+    done
+    false
+}
+
+download_with_dnf5() { # It checks signatures only while it installs. rpm also reports an unsigned package as OK.
+    local file
+    run_dnf_anyway --assumeyes download --resolve --destdir="$work" "$package-$version" || return
+    find "$work" -name "$package-$version*" | while read -r file; do
+        case $(rpmkeys --checksig "$file" 2>&1) in *' signatures OK') continue ;; esac
+        fail "$package $version has no signature that this host trusts" \
+            "run rpm --import with the vendor's key, or give Shardlift the package: shardlift image add FILE"
+    done || exit
+}
+
+disabled_sources() { # Elastic's manual adds a source that dnf uses only if a command names it
+    set +f
+    awk '
+        function tell() { if (off && ours && id ~ /^[A-Za-z0-9_.:-]+$/) print id }
+        /^[#;]/ { next }
+        /^\[/ { tell(); id = substr($0, 2, index($0, "]") - 2); off = ours = 0 }
+        tolower($0) ~ /elastic|opensearch/ { ours = 1 }
+        tolower($0) ~ /^enabled *= *(0|no|false|off) *$/ { off = 1 }
+        END { tell() }' "$SOURCES"/*.repo 2>/dev/null
+    set -f
+}
+
+is_dnf5() { case $(readlink -f -- "$(command -v dnf)") in */dnf5) ;; *) false ;; esac }
+
+run_dnf() { # it also sees the versions that people have excluded or locked
+    if is_dnf5; then
+        set -- '--setopt=disable_excludes=*' "$@"
+    else
+        set -- --setopt=exit_on_lock=True --disableexcludes=all --disableplugin=versionlock "$@"
+    fi
+    # shellcheck disable=SC2046 # several options
+    patient dnf --quiet $(disabled_sources | sed 's/.*/--enablerepo=&/') "$@"
+}
+
+run_dnf_anyway() { # without the disabled sources that do not answer: perhaps nobody needs them
+    # shellcheck disable=SC2046 # several options
+    run_dnf $(disabled_sources | sed 's/.*/--setopt=&.skip_if_unavailable=1/') "$@"
+}

@@ -1,0 +1,50 @@
+# --- what Shardlift needs of a release, in a folder of root. Each file appears complete or not at all, also after a
+# power cut, so its presence is enough.
+
+staged_file() { printf '%s/%s-%s.%s' "$PACKAGES" "$package" "$version" "$1"; } # FILE: deb, rpm, tar or a plugin
+
+stage_file() { sync "$1" && mv "$1" "$(staged_file "$2")"; } # PATH FILE
+
+is_staged() { test -e "$(staged_file deb)" || test -e "$(staged_file rpm)" || test -e "$(staged_file tar)"; }
+
+staged() {
+    for file in $(list_names "$PACKAGES" '*' | grep -vE '\.part$|^new\.'); do
+        case $file in "$package-$version".*) put staged "${file#"$package-$version".}" ;; esac
+    done
+}
+
+need_staged() {
+    is_staged || fail "$package $version is not staged on this host" "run this first: stage $package $version"
+}
+
+receive() { # PART: the connection may have been lost in the middle of this part, so it replaces what is there
+    mkdir -p "$PACKAGES"
+    room "$PACKAGES" $PART_BYTES "a part of $file"
+    part=$(staged_file "$file").part
+    { truncate -s $(($1 * PART_BYTES)) "$part" && cat >>"$part"; } || fail "the agent cannot write to $part" "check that disk"
+}
+
+received() { # SHA256
+    test ! -e "$(staged_file "$file")" || return 0
+    part=$(staged_file "$file").part
+    if test "$(sha256sum <"$part" | cut -c 1-64)" != "$1"; then
+        rm -f "$part"
+        fail "$file of $package $version arrived damaged" "retry"
+    fi
+    case $file in
+    deb | rpm) is=$("${file}_identify" "$part") ;;
+    *) is="$package $version" ;;
+    esac
+    if test "$is" != "$package $version"; then
+        rm -f "$part"
+        fail "the $file file that Shardlift has for $package $version is: ${is:-no package}" \
+            "give Shardlift the vendor's file, under its own name: shardlift image add FILE"
+    fi
+    stage_file "$part" "$file"
+}
+
+packaged_file() { # The staged file shows the type, which spares a stopped node the search through dpkg's lists.
+    describe_folders
+    for format in deb rpm archive; do test ! -e "$(staged_file "$format")" || break; done
+    installation read_default "$name" 2>/dev/null || fail "this host has no $name of $package $version" "stage that release first" 3
+}

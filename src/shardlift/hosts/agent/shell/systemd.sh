@@ -1,0 +1,87 @@
+# --- stop, start and reboot, through systemd
+
+while_true() { # SECONDS COMMAND ...: wait so long at most. That is cheaper and quicker than many questions over SSH.
+    left=$(($1 * 20)) && shift
+    while test $((left -= 1)) -gt 0 && "$@"; do sleep 0.05; done
+    return 0
+}
+
+is_alive() { test -e "/proc/${1:-0}"; } # PID
+
+stop() { # nothing else starts the engine again before Shardlift has replaced it
+    describe_folders
+    test -e "$(guard)" || { guard_on && echo '# complete' >>"$(guard)"; }
+    systemctl stop --no-block -- "$unit"
+}
+
+kill_engine() { # the stop comes first, or Restart= would start the engine again
+    stop
+    systemctl kill -s KILL -- "$unit" 2>/dev/null
+    return 0
+}
+
+start() {
+    describe_folders
+    test "$load" != masked || fail "$unit is masked" "run: systemctl unmask $unit && systemctl unmask --runtime $unit"
+    need_complete
+    find "$KEPT" -maxdepth 2 -name "$unit.down" -delete 2>/dev/null
+    guard_off
+    resume_analyzer
+    test "$(show NeedDaemonReload)" != yes || systemctl daemon-reload
+    systemctl reset-failed -- "$unit" 2>/dev/null # or a start limit could refuse
+    output=$(systemctl start --no-block -- "$unit" 2>&1) ||
+        fail "systemd does not start $unit: $output" "run: systemctl status $unit"
+}
+
+find_command_lines() (set +f && grep -als "$@" /proc/[0-9]*/cmdline) # ARGUMENTS of grep
+
+engines_with() { # ARGUMENTS of grep: print each engine whose command line they find
+    # The agent of Performance Analyzer has the engine's options, be it started by its unit or by hand.
+    find_command_lines "$@" | xargs -r grep -aL 'performanceanalyzer\.PerformanceAnalyzerApp' 2>/dev/null | cut -d / -f 3
+}
+
+running_engines() { # print the process and the unit of each engine on this host; rehearsals do not count
+    for pid in $(engines_with -E 'D(es|opensearch)\.path\.home='); do
+        one=$(sed -n 's/.*\/\([^/]*\.service\).*/\1/p' "/proc/$pid/cgroup" 2>/dev/null | head -n 1)
+        case $one in shardlift-*) ;; *) echo "$pid ${one:-none}" ;; esac
+    done
+}
+
+neighbours() {
+    describe
+    running_engines | while read -r pid one; do test "$one" = "$unit" || put neighbour "$pid" "$one"; done
+}
+
+rebooted() {
+    before=$(cat "$task/$unit/boot" 2>/dev/null)
+    case $before in '' | "$(cat /proc/sys/kernel/random/boot_id)") put rebooted no ;; *) put rebooted yes ;; esac
+}
+
+reboot() {
+    describe
+    now=$(cat /proc/sys/kernel/random/boot_id) before=$task/$unit/boot
+    case $(cat "$before" 2>/dev/null)-$(systemctl is-system-running) in
+    "$now-stopping") put rebooted no && return ;;
+    "$now"-* | -*) ;;
+    *) put rebooted yes && return ;;
+    esac
+    need_stopped
+    other=$(running_engines | head -n 1)
+    test -z "$other" || fail "another engine runs on this host: process ${other% *} of ${other#* }" \
+        "reboot the host yourself when no engine runs there"
+    { mkdir -p "$task/$unit" && echo "$now" | durable "$before"; } ||
+        fail "the agent cannot write to $task" "check that disk"
+    output=$(systemctl reboot 2>&1) || fail "systemd does not reboot this host: $output" "run: systemctl status reboot.target"
+    put rebooted no
+}
+
+need_stopped() {
+    look
+    case $(show ActiveState) in inactive | failed) return ;; esac
+    fail "$unit still runs, or another program has started it again" \
+        "stop Puppet, Chef or Ansible on this host during the upgrade, then retry"
+}
+
+resume_analyzer() { # if it ran before the installation; newer packages do not have it
+    test -z "$(find "$STATE/tasks" -maxdepth 2 -name analyzer 2>/dev/null)" || systemctl start --no-block $ANALYZER 2>/dev/null
+}
