@@ -24,6 +24,7 @@ def host():
         made.write("etc/opensearch.yml", f"path.data: {made.folder}/data\n")
         made.write("mounts", "")
         add_node(made, "data")
+        made.run("mkdir $HOST/engine; ln -s ../data $HOST/engine/data")  # as OpenSearch's packages do
         yield made
 
 

@@ -268,7 +268,7 @@ async def test_data_of_a_start_between_switch_and_hand_over_is_kept(host: FakeHo
     os.chown(lock, user.st_uid, user.st_gid)
     assert await host.driver.hand_over(spare, host.node, key=KEY)
     assert [path.name for path in (host.root / "data").iterdir()] == ["indices"]
-    assert sorted(path.name for one in host.root.glob("data.*") for path in one.iterdir()) == ["node.lock", "old"]
+    assert sorted(path.name for one in host.root.glob("data.*") for path in one.iterdir()) == ["node.lock", "nodes"]
     await host.driver.discard(host.node, key=KEY)
     assert not list(host.root.glob("data.*"))
 

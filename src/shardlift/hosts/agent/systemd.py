@@ -303,6 +303,8 @@ class HostAgent(MoveAgent):
         except HostUnreachableError:
             raise
         except DriverError:  # sudo allows only the installed agent, or nothing
+            if CAUSE in seen.stderr:
+                self._checked(seen)
             if seen.code:
                 raise
         else:

@@ -97,7 +97,8 @@ confirm_data_paths() { # standard input has the node id, if Shardlift knows it
 list_emptied_directories() { # parents first
     { proven_data_paths; paths data; printf '%s\n' "/var/lib/$product" "$home/data"; } |
         awk '{ do print; while (sub(/[\/ ][^\/ ]*$/, "") && $0 != "") }' | sort -u |
-        as_engine sh -c 'while IFS= read -r one; do ! test -d "$one/$1" || (cd "$one" && pwd -P); done' sh ".old-$key"
+        as_engine sh -c 'while IFS= read -r one; do ! test -d "$one/$1" || (cd "$one" && pwd -P); done' sh ".old-$key" |
+        sort -u
 }
 
 move_back_foreign() { move_back_entries "$1/.old-$key" "$1" "$DATA_ENTRIES"; } # DIRECTORY
