@@ -15,7 +15,7 @@ UV := $(BIN)/python tools/uv.py pip install --quiet --python $(LOWEST)/bin/pytho
 CORES := $(shell nproc 2>/dev/null || echo 2)
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-unit test-flows test-docs test-real test-page docs pictures test-ssh test-long test-trials test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients test-lowest try-new-systems check serve sim bench-moves bench-api bench-check bench-check-url bench-hosts bench-downtime bench-compare bench-many-hosts bench-large bench-pages bench-emulator bench-workers wheel bundle release-notes lock clean
+.PHONY: help setup demo test test-unit test-flows test-docs test-real test-page docs pictures test-ssh test-safety test-long test-trials test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients test-lowest try-new-systems check serve sim bench-moves bench-api bench-check bench-check-url bench-hosts bench-downtime bench-compare bench-many-hosts bench-large bench-pages bench-emulator bench-workers wheel bundle release-notes lock clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1|\2/p' Makefile | while IFS='|' read -r name text; do printf '%-22s %s\n' "$$name" "$$text"; done
@@ -70,11 +70,16 @@ pictures: $(STAMP) ## docs/images: the drawing of an upgrade, the terminal, and 
 	@PYTHONPATH=. $(BIN)/python tools/terminal_picture.py
 	@PYTHONPATH=. $(BIN)/python tools/page_pictures.py $(ARGS)
 
-test-ssh: $(STAMP) ## one real comparison and upgrade of three hosts over SSH by apt, with a crash after each sub-step; needs root
+test-ssh: $(STAMP) ## real hosts over SSH: comparison, rehearsal, upgrade under crashes, and each kind of recovery; needs root
 	@echo "== test-ssh: the first run makes three hosts and their packages, which takes minutes"
 	@$(PYTEST) tests/real/hosts -n 0 --timeout 3600 $(ARGS)
 
-test-long: ## all that make test, test-docs, test-real and test-ssh leave out: hours
+test-safety: $(STAMP) ## the simulator finds each planted bug, and workers take over from failed ones
+	@$(PROGRAMS) postgresql
+	@$(PYTEST) tests/long/trials/test_sim_trials.py -n auto $(ARGS)
+	@$(PYTEST) tests/long/workers/test_small_fleet.py -n 0 $(ARGS)
+
+test-long: ## all that CI leaves out: hours
 	@$(MAKE) --keep-going test-lowest test-trials test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients
 	@$(MAKE) sim SEEDS=2300
 	@$(MAKE) sim SEEDS=500 ARGS="--first 1000000"

@@ -123,6 +123,20 @@ async def test_all_nodes_return_by_themselves_while_no_write_can_be_lost(lab: La
         await lab.service.retry(task.id)
 
 
+async def test_an_installation_that_changed_nothing_only_starts_the_node_again(fast_home: Path) -> None:
+    async with open_lab(fast_home, nodes=1, replicas=0) as lab:
+        task = await submit(lab)
+        failed = await lab.drive(once(Event("begun", MASTER, SubStep.NODE_REPLACEMENT), DriverError("dpkg is locked")))
+        assert (failed.id, failed.status) == (task.id, TaskStatus.FAILED)
+        await assert_as_before(lab)
+        lab.world.write()
+        lab.world.nodes[MASTER].fails_with = NEW.id
+        await lab.service.retry(task.id)
+        assert (await lab.drive()).plan.automatic, "the retry has new rollback data"
+        assert lab.world.undone_writes == 0
+        await assert_as_before(lab)
+
+
 async def test_once_the_new_version_has_a_master_only_an_operator_decides(lab: Lab) -> None:
     lab.world.nodes[DATA].fails_with = NEW.id
     task = await submit(lab)

@@ -82,3 +82,23 @@ def test_a_return_needs_the_backup_and_the_old_programs(host: AgentShell) -> Non
     assert "the backup that the upgrade has made of es.service is gone" in host.run(ask)
     assert host.run(f"{HERE} : >$task/$unit/config.tar; {ask}") == ""
     assert f"does not have the programs of elasticsearch {OLD}" in host.run(f"{HERE} rm -r $home/$PREVIOUS; {ask}")
+
+
+def test_a_damaged_archive_reports_the_error_of_tar_and_changes_nothing(host: AgentShell) -> None:
+    printed = host.run(f"{HERE} version={NEW}; truncate -s 100 $(staged_file tar); archive_install")
+    assert "unexpected end of file" in printed
+    assert host.run(f"{HERE} {SHOW}").split() == state(OLD)
+
+
+@pytest.mark.parametrize("name", ["next-version/lib/own.jar", "previous-version/config/elasticsearch.yml"])
+def test_a_directory_of_the_operator_is_not_taken_for_ours(host: AgentShell, name: str) -> None:
+    own = host.write(f"engine/{name}", "own")
+    assert "move it away" in switch(host, NEW)
+    assert own.exists()
+
+
+def test_deleting_a_release_leaves_the_other_files_in_its_directory(host: AgentShell) -> None:
+    host.write("new/elasticsearch/backups/index-0", "snapshot")
+    assert host.run(f"{HERE} delete_release $HOST/new/elasticsearch; cd $HOST/new; find . -type f").split() == [
+        "./elasticsearch.leftover/backups/index-0"
+    ]

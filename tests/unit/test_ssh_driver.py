@@ -11,7 +11,7 @@ from shardlift.errors import DriverError
 from shardlift.hosts.agent.node import UnitProcess, UnitState
 from shardlift.hosts.agent.systemd import HostAgent, Installation, JobState, digest
 from shardlift.hosts.protocol import CannotRevertError, Completed, HostUnreachableError, ProcessSeen
-from shardlift.model import Installed
+from shardlift.model import Installed, Rehearsal
 from tests.support.clusters.observations import CLUSTER, NEW
 from tests.support.hosts.fake_agent import FakeAgent, remote
 
@@ -115,3 +115,19 @@ async def test_a_stopped_node_does_not_wait_until_its_host_has_searched_the_new_
     await nodes.restore(NODE, NEW, key=KEY)
     assert ("write", KEY, "opensearch.service", "jvm.options", new) in agent.asked
     assert [words[3] for words in agent.asked if words[0] == "packaged"] == ["2.19.4"]
+
+
+@pytest.mark.parametrize(
+    ("tls_failed", "current_starts", "starts"), [(False, True, False), (False, False, None), (True, False, False)]
+)
+async def test_a_failed_rollback_rehearsal_counts_unless_the_sandbox_may_be_the_cause(
+    tmp_path: Path, tls_failed: bool, current_starts: bool, starts: bool | None
+) -> None:
+    agent, nodes = remote(
+        tmp_path,
+        rehearse_rollback=[Rehearsal(starts=False, cause="failed", tls_failed=tls_failed)],
+        installed=[Installed("deb", "opensearch", "3.4.0", "installed")],
+        rehearse=[Rehearsal(starts=current_starts)],
+    )
+    assert (await nodes.rehearse_rollback(NODE, key=KEY)).starts is starts
+    assert agent.count("tidy") == 1

@@ -1,0 +1,57 @@
+"""An installed agent that sudo does not let Shardlift replace does the work that it can do safely."""
+
+import pytest
+
+from shardlift.errors import DriverError
+from shardlift.hosts.agent.compatibility import AGENT, PROTOCOL, OutdatedAgentError
+from shardlift.hosts.agent.systemd import HostAgent, program
+from shardlift.hosts.protocol import Completed
+
+KEY, UNIT = "task-1", "opensearch.service"
+# What `version` prints.
+RELEASES = {
+    "3e474f9c": "digest\tc34546ce4e4525dbfaa7321cd168f71ecb77971d026d6ccb5d0061ad8751487b\n",
+    "1f3a1b29": "digest\t5696e2336ee693cc8bb4b78aa163e7c1ce2f26f1b4af996553022bccdb0cac5a\n",
+}
+
+
+class RestrictedHost:
+    name = "h1"
+
+    def __init__(self, version):
+        self.version = version
+        self.calls = []
+
+    async def as_root(self, argv, **_options):
+        if argv[0] != AGENT:
+            raise DriverError("sudo on h1 refuses a command")
+        if argv[1] == "version":
+            return Completed(0, self.version.encode(), "")
+        self.calls.append(argv[1:])
+        return Completed(0, b"", "")
+
+
+@pytest.mark.parametrize("release", RELEASES)
+async def test_an_earlier_agent_starts_nodes_but_empties_none_until_it_is_updated(release):
+    host = RestrictedHost(RELEASES[release])
+    agent = HostAgent(host)
+    await agent.start(UNIT)
+    await agent.discard(KEY, UNIT)
+    with pytest.raises(OutdatedAgentError) as refused:
+        await agent.empty(KEY, UNIT)
+    assert "shardlift host agent >shardlift-host && scp shardlift-host h1:" in refused.value.remedy
+    assert host.calls == [["start", UNIT]]
+    assert (await agent.inspect(UNIT)).cannot_empty
+    host.version = f"digest\tof another build\nprotocol\t{PROTOCOL}\n"
+    await agent.empty(KEY, UNIT)
+    assert host.calls[-1] == ["empty", KEY, UNIT]
+
+
+async def test_the_oldest_agent_rehearses_without_metadata():
+    host = RestrictedHost(RELEASES["3e474f9c"])
+    await HostAgent(host).rehearse(UNIT, "opensearch", "3.4.0", {})
+    assert host.calls == [["rehearse", UNIT, "opensearch", "3.4.0"]]
+
+
+def test_the_agent_reports_the_current_protocol():
+    assert f"\nPROTOCOL={PROTOCOL} ".encode() in program()
