@@ -83,6 +83,7 @@ test-long: ## all that CI leaves out: hours
 	@$(MAKE) --keep-going test-lowest test-trials test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients
 	@$(MAKE) sim SEEDS=2300
 	@$(MAKE) sim SEEDS=500 ARGS="--first 1000000"
+	@$(MAKE) sim SEEDS=500 ARGS="--first 3000000"
 
 test-trials: $(STAMP) ## planted bugs are found, generated requests get documented answers, local nodes bear any crash
 	@$(PYTEST) tests/long/trials -n auto $(ARGS)
@@ -144,7 +145,7 @@ check: $(STAMP) ## format, lint, ShellCheck, types, layers, what may be committe
 serve: $(STAMP) ## the API and the runner, in the foreground
 	@$(BIN)/shardlift serve $(ARGS)
 
-sim: $(STAMP) ## simulated upgrades under faults (SEEDS=2000, or SEED=17 to repeat one with its transcript; ARGS="--first 1000000" for paths, 2000000 for the way back)
+sim: $(STAMP) ## simulated upgrades under faults (SEEDS=2000, or SEED=17 to repeat one with its transcript; ARGS="--first 1000000" for paths, 2000000 for the way back, 3000000 for reverts)
 	@$(BIN)/python -m shardlift.trials $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),200)) $(ARGS)
 
 bench-moves: $(STAMP) ## bytes and time of each strategy and of plain scripts, simulated and real (ARGS="--simulated 10 --real 3")

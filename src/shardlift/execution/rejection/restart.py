@@ -22,9 +22,8 @@ async def restart_canary(ctx: StepContext, failed: SubStep) -> WayBack | None:
     """
     if ctx.policy.by_hand or not SubStep.NODE_SHUTDOWN <= failed <= SubStep.NODE_START:
         return None
-    with suppress(
-        EngineError
-    ):  # the cluster may need the canary's vote; the exclusion is set unless someone removed it
+    # The cluster may need the canary's vote to respond. The exclusion is already set unless someone removed it.
+    with suppress(EngineError):
         await ctx.undo_log.add_token(EXCLUDE_NAME, ctx.node.name)
     members = await members_of(ctx)
     if member := (members or {}).get(ctx.node.name):

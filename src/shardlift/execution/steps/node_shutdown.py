@@ -7,6 +7,7 @@ from shardlift.execution.host_work import host_work
 from shardlift.execution.nodes.spare_nodes import join_temporary_master
 from shardlift.execution.nodes.stop_check import why_not_stop
 from shardlift.execution.shards.late_copies import LateCopies, move_late_copies
+from shardlift.hosts.at_once import on_each
 from shardlift.hosts.ssh.scripts import script_of
 
 # A node that does not answer for a moment is not away.
@@ -22,6 +23,7 @@ async def node_shutdown(ctx: StepContext) -> Outcome:
     """
     await require_means(ctx)
     if await ctx.hosts.process(ctx.node) is not None:
+        await _check_other_hosts(ctx)
         await join_temporary_master(ctx)
         await _require_may_stop(ctx)
     return await host_work(ctx.policy).stop(ctx)
@@ -35,6 +37,14 @@ async def require_means(ctx: StepContext) -> None:
         if not await ctx.hosts.image_ready(ctx.image, ctx.node):
             await ctx.hosts.prepare(ctx.image)
         await ctx.driver.check_installation(ctx.node, ctx.image, key=ctx.task_id)
+
+
+async def _check_other_hosts(ctx: StepContext) -> None:
+    """Before the first stop, find a host that would halt the upgrade later, with the cluster on two versions."""
+    installs = ctx.replaced and ctx.node.image_id != ctx.image.id and not ctx.policy.operated
+    if installs and ctx.hosts.inspects and not ctx.upgraded_batches:
+        others = [node for node in ctx.cluster.nodes if node.name not in ctx.away]
+        await on_each(others, lambda node: ctx.driver.check_installation(node, ctx.image, key=ctx.task_id))
 
 
 async def _require_may_stop(ctx: StepContext) -> None:
