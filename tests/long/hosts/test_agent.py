@@ -123,6 +123,7 @@ def host(rack: Rack) -> Iterator[Rack]:
 
 @pytest.fixture
 async def agent(host: Rack) -> AsyncIterator[HostAgent]:
+    host.run("h1", "sudo rm -rf /var/lib/opensearch/nodes")  # no real engine can read the metadata of the fake one
     hosts = SshHosts(SshLogin(), config=str(host.home / "ssh_config"))
     yield HostAgent(hosts.host("h1"))
     await hosts.close()
