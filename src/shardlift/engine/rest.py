@@ -21,6 +21,7 @@ from shardlift.engine.readiness import lasting_searches, read_readiness, templat
 from shardlift.engine.restores import RestRestores
 from shardlift.engine.samples import RestSamples
 from shardlift.engine.snapshots import RestSnapshots
+from shardlift.engine.state_recovery import RecoveryGuard
 from shardlift.engine.transport import Transport
 from shardlift.errors import EngineError, SameNameError
 from shardlift.model import (
@@ -332,16 +333,20 @@ class RestEngine(RestSnapshots, Engine):
             return None
 
 
+class _GuardedEngine(RecoveryGuard, RestEngine):
+    """The client for real clusters."""
+
+
 def open_engine(nodes: Iterable[Node]) -> RestEngine:
     """Return a client for the cluster of these nodes. Close it after use."""
-    return RestEngine(Transport({node.name: node.url for node in nodes}, request_timeout_s=_CREATED_TIMEOUT_S))
+    return _GuardedEngine(Transport({node.name: node.url for node in nodes}, request_timeout_s=_CREATED_TIMEOUT_S))
 
 
 def open_adopted(nodes: Iterable[Node], access: Access) -> RestEngine:
     """Return a client for an adopted cluster. It knows a node by its name if `access` has the URL of this node."""
     names = {node.url: node.name for node in nodes}
     endpoints = {names.get(url, url): url for url in access.urls}
-    return RestEngine(
+    return _GuardedEngine(
         Transport(
             endpoints,
             request_timeout_s=_ADOPTED_TIMEOUT_S,
@@ -394,7 +399,7 @@ async def enter(access: Access) -> tuple[RestEngine, str]:
         {url: url for url in access.urls}, request_timeout_s=_TIMEOUT_S, authorization=access.authorization, tls=tls
     )
     try:
-        return RestEngine(transport), await cluster_name(transport)
+        return _GuardedEngine(transport), await cluster_name(transport)
     except BaseException:
         await transport.close()
         raise

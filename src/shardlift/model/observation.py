@@ -59,6 +59,11 @@ class HealthSeen:
         """Return whether no copy is relocating or initializing."""
         return self.relocating == 0 and self.initializing == 0
 
+    @property
+    def state_recovered(self) -> bool:
+        """Return whether the cluster state is recovered. Only an unrecovered cluster is red without any shards."""
+        return self.status is not Health.RED or bool(self.active_shards or self.initializing or self.unassigned)
+
 
 @dataclass(frozen=True, slots=True)
 class PluginSeen:

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from functools import lru_cache
 
 from shardlift.engine.protocol import Engine
+from shardlift.engine.state_recovery import RecoveryGuard
 from shardlift.errors import EngineError
 from shardlift.model import (
     ClusterSettings,
@@ -48,10 +49,11 @@ _FIRST_VOTING = 7
 _LEASES_RENEWED_S = 30.0
 _MEMBERS_KEPT = 4096
 _READY = Readiness(deprecations=(), old_security=False)  # simulated clusters have no templates, files or clients
+_BLOCKED_READS = frozenset({"repositories", "repository_definitions", "snapshots", "snapshot_runs", "recoveries"})
 _WATERMARKS = {"low": "85%", "high": "90%", "flood_stage": "95%"}
 
 
-class SimEngine(Engine):
+class _Responses(Engine):
     """Answers from the state of the world. Each call passes `interceptor`, and takes `call_s` after its work.
 
     `addresses`: where the caller expects nodes. One that has another address now does not answer there.
@@ -81,7 +83,7 @@ class SimEngine(Engine):
                 elected=world.elected,
                 shards=_shards(world, sizes=True),
                 indices=_indices(world),
-                settings=ClusterSettings(dict(world.persistent), dict(world.transient), _defaults(world)),
+                settings=_settings(world, _defaults(world)),
                 voting=_voting(world),
                 running_snapshots=int(bool(world.snapshotting)),
                 snapshotted=None,
@@ -159,7 +161,7 @@ class SimEngine(Engine):
     async def settings(self, *, defaults: bool = False) -> ClusterSettings:
         async with self._call("settings") as world:
             known = _defaults(world) if defaults else {}
-            return ClusterSettings(dict(world.persistent), dict(world.transient), known)
+            return _settings(world, known)
 
     async def configured(self, key: str) -> Mapping[str, str | None]:
         async with self._call("configured") as world:
@@ -286,6 +288,10 @@ class SimEngine(Engine):
         self, call: str, where: str = "", *, effect: bool = False, master: bool = True
     ) -> AsyncIterator[World]:
         await self._interceptor.before(call, where, effect=effect)
+        if (effect or call in _BLOCKED_READS) and self._answering(master=master).recovers_at_s is not None:
+            raise EngineError(
+                "blocked by: [SERVICE_UNAVAILABLE/1/state not recovered / initialized]", status=_NO_MASTER
+            )
         if effect:
             with self._world.changing():
                 yield self._answering(master=master)
@@ -306,6 +312,10 @@ class SimEngine(Engine):
         if master and (world.elected is None or not world.nodes[world.elected].working):
             raise EngineError("no elected master", status=_NO_MASTER)
         return world
+
+
+class SimEngine(RecoveryGuard, _Responses):
+    """The client for simulated clusters."""
 
 
 def _with_repository(world: World) -> World:
@@ -335,9 +345,16 @@ def _defaults(world: World) -> dict[str, str]:
     return {key: value for key, value in known.items() if key not in world.persistent and key not in world.transient}
 
 
+def _settings(world: World, defaults: Mapping[str, str]) -> ClusterSettings:
+    if world.recovers_at_s is not None:
+        return ClusterSettings({}, {}, defaults)
+    return ClusterSettings(dict(world.persistent), dict(world.transient), defaults)
+
+
 def _health(world: World, *, timed_out: bool) -> HealthSeen:
-    count = {state: world.routing.count(state) for state in CopyState}
-    if any(copy.primary for copy in world.routing.unassigned()):
+    hidden = world.recovers_at_s is not None
+    count = {state: 0 if hidden else world.routing.count(state) for state in CopyState}
+    if hidden or any(copy.primary for copy in world.routing.unassigned()):
         status = Health.RED
     elif count[CopyState.UNASSIGNED] or count[CopyState.INITIALIZING]:
         status = Health.YELLOW
@@ -364,6 +381,8 @@ def _retained(world: World, copy: Copy) -> RetainedCopy:
 
 
 def _shards(world: World, *, sizes: bool) -> tuple[ShardCopy, ...]:
+    if world.recovers_at_s is not None:
+        return ()
     return world.routing.observed(world.copies, world.indices, sizes=sizes)
 
 
@@ -379,6 +398,7 @@ def _indices(world: World) -> tuple[IndexSeen, ...]:
             settings=dict(index.settings),
         )
         for index in world.indices.values()
+        if world.recovers_at_s is None
     )
 
 

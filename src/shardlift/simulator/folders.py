@@ -9,6 +9,7 @@ from __future__ import annotations
 from copy import deepcopy
 
 from shardlift.model import CopyState
+from shardlift.model.values.numbers import duration
 from shardlift.simulator.parts import Copy, Folder, KeptFiles, KeptTree, Metadata, SimNode
 from shardlift.simulator.state import ClusterState
 
@@ -35,6 +36,10 @@ def elected(cluster: ClusterState, node: SimNode) -> None:
     """Let a new master read the state from its disk, if no master has it in memory. Transient settings are lost."""
     if not any(one.eligible and one.awake and one.remembers for one in cluster.nodes.values()):
         cluster.transient.clear()
+        cluster.recovers_at_s = None
+        if delay := cluster.configured.get("gateway.recover_after_time"):
+            cluster.recovers_at_s = cluster.now_s + duration(delay)
+            cluster.later(duration(delay), "state_recovered")
         if node.folder.returned:
             states = [one.folder.state for one in cluster.nodes.values() if one.folder.returned and one.folder.state]
             _go_back(cluster, max(states, key=lambda state: state.number))

@@ -151,6 +151,14 @@ def _elect(cluster: ClusterState) -> str:
     return f"{cluster.elected} is elected master"
 
 
+def _state_recovered(cluster: ClusterState) -> str:
+    if cluster.recovers_at_s is None or cluster.now_s < cluster.recovers_at_s:
+        return ""  # the cluster has restarted again
+    cluster.recovers_at_s = None
+    movement.reroute(cluster)
+    return "the cluster state is recovered"
+
+
 def _reconfigured(cluster: ClusterState) -> str:
     reconfigure(cluster)
     return ""
@@ -240,6 +248,7 @@ EVENTS: dict[str, Callable[..., str]] = {
     _ASK: _asked,
     "elect": _elect,
     "reconfigure": _reconfigured,
+    "state_recovered": _state_recovered,
 }
 
 

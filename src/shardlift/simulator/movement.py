@@ -35,7 +35,7 @@ _UNEVEN = 2
 
 def reroute(cluster: ClusterState) -> None:
     """Start the recoveries and relocations that the settings require and the deciders allow."""
-    if cluster.elected is None:
+    if cluster.elected is None or cluster.recovers_at_s is not None:
         return
     _expand(cluster)
     for copy in cluster.routing.unassigned():

@@ -99,6 +99,7 @@ def to_document(world: World) -> Document:
         "returns": world.returns,
         "undone_writes": world.undone_writes,
         "repository_disabled": world.repository_disabled,
+        "recovers_at_s": world.recovers_at_s,
         "indices": [_plain(index) | {"created_on": str(index.created_on)} for index in world.indices.values()],
         "copies": [_plain(copy) for copy in world.copies],
         "shards": [[*group, shard.acknowledged, sorted(shard.in_sync)] for group, shard in world.shards.items()],
@@ -146,6 +147,7 @@ def _restore(world: World, document: Mapping[str, Any]) -> None:
             setattr(world.nodes[name], one, getattr(host, one))
     world.returns, world.undone_writes = document.get("returns", 0), document.get("undone_writes", 0)
     world.repository_disabled = document.get("repository_disabled", False)
+    world.recovers_at_s = document.get("recovers_at_s")
     world.indices = {one["name"]: _restored_index(one) for one in document["indices"]}
     world.copies = [Copy(**{**one, "state": CopyState(one["state"])}) for one in document["copies"]]
     world.shards = {

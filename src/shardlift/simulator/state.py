@@ -38,6 +38,7 @@ class ClusterState:
 
     `returns`: how often it has returned to an older state. `undone_writes`: acknowledged writes that it dropped then.
     `repository_disabled`: the repository is not what that state expects, and fails until it is registered again.
+    `recovers_at_s`: set while the master delays the recovery of the cluster state after a full-cluster restart.
     """
 
     def __init__(self, nodes: list[SimNode], indices: list[SimIndex], copies: list[Copy], clock: Clock) -> None:
@@ -70,6 +71,7 @@ class ClusterState:
         self.failed_writes = 0
         self.returns = self.undone_writes = 0
         self.repository_disabled = False
+        self.recovers_at_s: float | None = None
         self.clock = clock
         self.speed = 1.0
         self.now_s = clock.elapsed_s()

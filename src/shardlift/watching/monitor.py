@@ -139,7 +139,7 @@ class Monitor:
         try:
             async with asyncio.timeout(_ANSWER_S), self._backend.engine(cluster) as engine:
                 health, nodes = await engine.health(), await engine.nodes_with_load()
-                lost = _lost(await engine.shards()) if health.status is Health.RED else {}
+                lost = _lost(await engine.shards()) if health.status is Health.RED and health.state_recovered else {}
                 flooded = await self._flooded(cluster, engine, nodes)
         except (ShardliftError, TimeoutError) as error:
             problem = error.message if isinstance(error, ShardliftError) else f"no answer within {_ANSWER_S:.0f} s"

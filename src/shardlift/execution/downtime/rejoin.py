@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable
 
+from shardlift.engine.state_recovery import GATEWAY_REMEDY, NOT_RECOVERED
 from shardlift.errors import EngineError
 from shardlift.execution.context import Outcome, StepContext, StepFailedError, Steps
 from shardlift.execution.downtime.state import UNREPAIRED, Downtime
@@ -18,6 +19,7 @@ from shardlift.model import ALLOCATION_ENABLE, Health, NodeSeen, SubStep
 from shardlift.text.readable import some
 
 _LONG_POLL_S = 2.0
+_GATEWAY_DELAY_S = 300.0  # the default of gateway.recover_after_time
 
 
 async def _nothing_more(_ctx: StepContext) -> tuple[str, ...]:
@@ -55,6 +57,7 @@ class Rejoin:
             self._started.update(self._downtime.task.total)
         member = await self._all_joined(ctx)
         await require_as_planned(ctx, member)
+        await _wait_for_state_recovery(ctx)
         notes = await ctx.undo_log.restore(key=ALLOCATION_ENABLE)
         status = await _primaries_started(ctx)
         hook_answer = await return_clients(ctx)
@@ -91,6 +94,22 @@ class Rejoin:
             f"{ctx.settings.rejoin_timeout_s:.0f} s{f': {why}' if why else ''}",
             remedy="see the logs of the nodes, then retry",
         )
+
+
+async def _wait_for_state_recovery(ctx: StepContext) -> None:
+    """Wait until cluster settings can be read and changed. Raises StepFailedError on timeout."""
+    timeout_s, reason = ctx.settings.rejoin_timeout_s + _GATEWAY_DELAY_S, ""
+    async for _ in ctx.rounds(timeout_s, pause_last_s=10 * JOIN_PAUSE_S):
+        try:
+            if (await ctx.engine.health()).state_recovered:
+                return
+        except EngineError as error:
+            reason = error.message
+            continue
+        if reason != NOT_RECOVERED:
+            reason = NOT_RECOVERED
+            await ctx.report({"waiting_for": "cluster state recovery, which gateway.recover_after_time can delay"})
+    raise StepFailedError(f"{reason}, {timeout_s:.0f} s after all nodes joined", remedy=GATEWAY_REMEDY)
 
 
 async def _primaries_started(ctx: StepContext) -> Health:
