@@ -32,6 +32,7 @@ SCRIPTS = {
         3 snapshot restore NAME before-the-upgrade-of-the-warehouses
         0 snapshot restore NAME before-the-upgrade-of-the-warehouses --rename as-it-was-before-the-upgrade-*
         0 snapshot list NAME
+        0 snapshot rotate NAME
         0 snapshot delete NAME before-the-upgrade-of-the-warehouses
         0 fault add NAME no-start --node 2
         0 fault list NAME

@@ -24,6 +24,7 @@ from shardlift.model import (
     SnapshotSeen,
     VotingSeen,
 )
+from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.backups import Mount
 from shardlift.model.comparison import Described, Query
 from shardlift.model.restore import Contents, NameKind, RestoreOrder, RestoresSeen
@@ -137,11 +138,13 @@ class Engine(Protocol):
     restores: Restores
     samples: Samples | None = None  # a simulated cluster has no documents
 
-    async def observe(self, *, readiness: bool = False, backups: bool = False) -> Observation:
+    async def observe(
+        self, *, readiness: bool = False, backups: bool = False, abandoned: tuple[AbandonedHistory, ...] = ()
+    ) -> Observation:
         """Read everything that the rules need. This takes about ten calls, so do not poll it.
 
         `readiness`: also read what only matters before an upgrade. This takes up to four calls more. `backups`: also
-        read the snapshots of all repositories, which can be slow.
+        read the snapshots of all repositories, which can be slow. Pass `Cluster.abandoned` with it.
         """
 
     async def nodes(self) -> tuple[NodeSeen, ...]:

@@ -43,6 +43,7 @@ from shardlift.model import (
     Version,
     VotingSeen,
 )
+from shardlift.model.abandoned_history import AbandonedHistory
 
 T = TypeVar("T")
 
@@ -87,7 +88,9 @@ class RestEngine(RestSnapshots, Engine):
     async def __aexit__(self, *_exc: object) -> None:
         await self.close()
 
-    async def observe(self, *, readiness: bool = False, backups: bool = False) -> Observation:
+    async def observe(
+        self, *, readiness: bool = False, backups: bool = False, abandoned: tuple[AbandonedHistory, ...] = ()
+    ) -> Observation:
         at = datetime.now(UTC)
         state_call = calls.metadata(templates=readiness)
         health = await self.health()  # first, so that the call with more patience goes to a node that answers
@@ -138,7 +141,7 @@ class RestEngine(RestSnapshots, Engine):
             jobs=_read(state_call, parse.jobs, metadata) & _pausable(node.version for node in nodes),
             readiness=ready,
         )
-        return await self._with_backups(seen) if backups else seen
+        return await self._with_backups(seen, abandoned) if backups else seen
 
     async def nodes(self) -> tuple[NodeSeen, ...]:
         return (await self._members())[0]

@@ -23,6 +23,7 @@ from shardlift.engine.calls import Call
 from shardlift.engine.transport import Json, Transport, error_reason
 from shardlift.errors import EngineError
 from shardlift.model import Observation, RepositorySeen, SnapshotSeen, SnapshotState
+from shardlift.model.abandoned_history import AbandonedHistory, affected_since, locate, mark_unsafe
 from shardlift.model.backups import Mount, Restore, mounts, with_backups
 from shardlift.system.cache import Cache
 from shardlift.text.printed import request
@@ -62,6 +63,15 @@ class _Listing:
     snapshots: dict[str, SnapshotSeen] = field(default_factory=dict)
     fresh: set[str] = field(default_factory=set)
     problem: str = ""
+    location: str = ""
+    abandoned: tuple[AbandonedHistory, ...] = ()
+
+    def marked(self) -> list[SnapshotSeen]:
+        return mark_unsafe(self.abandoned, self.location, self.snapshots.values())
+
+    def repository(self) -> RepositorySeen:
+        since = affected_since(self.abandoned, self.location, self.snapshots.values())
+        return RepositorySeen(self.name, problem=self.problem, unsafe=since is not None)
 
     def remember(self) -> list[str]:
         """Fill in the details that this process has read before. Return the names of the other snapshots."""
@@ -74,8 +84,7 @@ class _Listing:
     def proven(self) -> list[SnapshotSeen]:
         """Return the snapshots. In a repository with a problem, those that we only remember may be gone."""
         return [
-            replace(one, ended_at=None) if self.problem and name not in self.fresh else one
-            for name, one in self.snapshots.items()
+            replace(one, ended_at=None) if self.problem and one.name not in self.fresh else one for one in self.marked()
         ]
 
     def learn(self, name: str, details: SnapshotSeen | None) -> None:
@@ -164,16 +173,21 @@ class RestSnapshots(ABC):
     async def delete_snapshot(self, repository: str, name: str) -> None:
         await self._transport.ask(delete_snapshot_call(repository, name))
 
-    async def _with_backups(self, seen: Observation) -> Observation:
+    async def _with_backups(self, seen: Observation, abandoned: tuple[AbandonedHistory, ...]) -> Observation:
         """Return the observation with the backup of each index. Each repository has its own time, and its own fate."""
         found: tuple[RepositorySeen, ...] | None = await self._or_none(self.repositories())
-        if found is None:
+        defined = await self._or_none(self.repository_definitions()) if found and abandoned else {}
+        if found is None or defined is None:
             return seen
         cluster_uuid = await self._transport.identity.cluster_uuid()
-        listings = {one.name: _Listing(one.name, cluster_uuid) for one in found if not one.read_only}
+        listings = {
+            one.name: _Listing(one.name, cluster_uuid, location=locate(defined.get(one.name, {})), abandoned=abandoned)
+            for one in found
+            if not one.read_only
+        }
         restored = (await self._or_none(self._restores()) if listings else None) or {}
         await asyncio.gather(*(self._survey(listing, seen, restored) for listing in listings.values()))
-        judged = [replace(one, problem=listings[one.name].problem) if one.name in listings else one for one in found]
+        judged = [listings[one.name].repository() if one.name in listings else one for one in found]
         proven = {listing.name: listing.proven() for listing in listings.values()}
         return await asyncio.to_thread(with_backups, seen, judged, proven, restored)
 
@@ -207,9 +221,7 @@ class RestSnapshots(ABC):
         finished = {name for name, one in listing.snapshots.items() if one.state in _FINISHED}
         unknown = finished.intersection(listing.remember())
         while True:  # each round reads snapshots that it has not read before
-            judged = await asyncio.to_thread(
-                with_backups, seen, (), {listing.name: listing.snapshots.values()}, restored
-            )
+            judged = await asyncio.to_thread(with_backups, seen, (), {listing.name: listing.marked()}, restored)
             asked = {one.snapshot for one in judged.backups.values()} - listing.fresh or unknown - listing.fresh
             if not asked:
                 break

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
 
+from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.image import EngineKind, Version
 from shardlift.model.kept import Kept
 from shardlift.model.snapshot import SnapshotSettings
@@ -88,7 +89,7 @@ class Cluster:
 
     `traffic_hook`: what may be shown of it (`TrafficHook.document`), None when it has none. `access`: how to reach an
     adopted cluster (`model.Access`), encrypted. `site`: only processes of this site reach its hosts. `kept`: None
-    unless its hosts keep what a rollback needs.
+    unless its hosts keep what a rollback needs. `abandoned`: what its rollbacks discarded, oldest first.
     """
 
     id: str
@@ -111,6 +112,7 @@ class Cluster:
     access: str | None = field(default=None, repr=False)
     site: str = ""
     kept: Kept | None = None
+    abandoned: tuple[AbandonedHistory, ...] = ()
 
     def node(self, name: str) -> Node:
         """The node of that name. Raises KeyError when there is none."""

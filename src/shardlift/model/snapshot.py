@@ -27,6 +27,7 @@ class SnapshotSeen:
 
     `version`: of the engine that took it, empty if unknown. Newer Elasticsearch names a range, such as `8.12.0-8.12.2`.
     `foreign`: Shardlift has taken it of another cluster. Times are None if nobody has read its details.
+    `unsafe`: it may contain files from the history that a rollback abandoned.
     """
 
     name: str
@@ -39,15 +40,20 @@ class SnapshotSeen:
     version: str = ""
     uuid: str = ""
     foreign: bool = False
+    unsafe: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class RepositorySeen:
-    """A repository of snapshots. `problem`: why Shardlift could not read all of it, if it has tried."""
+    """A repository of snapshots. `problem`: why Shardlift could not read all of it, if it has tried.
+
+    `unsafe`: new snapshots in it may reuse files from the history that a rollback abandoned.
+    """
 
     name: str
     read_only: bool = False
     problem: str = ""
+    unsafe: bool = False
 
 
 @dataclass(frozen=True, slots=True)

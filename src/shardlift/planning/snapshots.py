@@ -11,13 +11,14 @@ from shardlift.model import Observation
 @dataclass(frozen=True, slots=True)
 class LastSnapshots:
     """`missing`: indices without a complete snapshot, None if nobody knows. `oldest`: the index whose newest one is the
-    oldest, which ended at `oldest_at`; both None if unknown.
+    oldest, which ended at `oldest_at`; both None if unknown. `unsafe`: a repository needs rotation after a rollback.
     """
 
     indices: int
     missing: tuple[str, ...] | None
     oldest: str | None = None
     oldest_at: datetime | None = None
+    unsafe: bool = False
 
 
 def last_snapshots(seen: Observation) -> LastSnapshots:
@@ -28,4 +29,6 @@ def last_snapshots(seen: Observation) -> LastSnapshots:
         return LastSnapshots(len(names), None)
     ended = [(one.ended_at, name) for name, one in seen.backups.items() if one.ended_at is not None and name in names]
     at, oldest = min(ended, default=(None, None))
-    return LastSnapshots(len(names), tuple(sorted(names - seen.snapshotted)), oldest, at)
+    return LastSnapshots(
+        len(names), tuple(sorted(names - seen.snapshotted)), oldest, at, any(one.unsafe for one in seen.repositories)
+    )

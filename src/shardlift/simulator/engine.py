@@ -31,6 +31,7 @@ from shardlift.model import (
     Version,
     VotingSeen,
 )
+from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.backups import Mount, mounts
 from shardlift.simulator import membership, movement, snapshots
 from shardlift.simulator.deciders import may_remain, verdicts
@@ -73,7 +74,9 @@ class _Responses(Engine):
         self.indices = SimIndices(self._call)
         self.restores = SimRestores(self._call)
 
-    async def observe(self, *, readiness: bool = False, backups: bool = False) -> Observation:
+    async def observe(
+        self, *, readiness: bool = False, backups: bool = False, abandoned: tuple[AbandonedHistory, ...] = ()
+    ) -> Observation:
         del backups  # they cost nothing here
         async with self._call("observe") as world:
             seen = Observation(
@@ -92,7 +95,7 @@ class _Responses(Engine):
                 jobs=frozenset(world.jobs - world.upgrade_modes),
                 readiness=_READY if readiness else None,
             )
-            return snapshots.observed(world, seen)
+            return snapshots.observed(world, seen, abandoned)
 
     async def nodes(self) -> tuple[NodeSeen, ...]:
         async with self._call("nodes") as world:
@@ -251,22 +254,20 @@ class _Responses(Engine):
             return
 
     async def repository_definitions(self) -> Mapping[str, Mapping[str, object]]:
-        async with self._call("repository_definitions"):
-            return {snapshots.REPOSITORY.name: {"type": "fs", "settings": {"location": snapshots.REPOSITORY.name}}}
+        async with self._call("repository_definitions") as world:
+            return snapshots.definitions(world)
 
     async def register_again(self, name: str, definition: Mapping[str, object]) -> None:
-        del definition
         async with self._call("register_again", name, effect=True) as world:
-            world.repository_disabled = False
+            snapshots.register(world, name, definition)
 
     async def repositories(self) -> tuple[RepositorySeen, ...]:
-        async with self._call("repositories"):
-            return (snapshots.REPOSITORY,)  # each name means this one
+        async with self._call("repositories") as world:
+            return snapshots.REPOSITORY, *snapshots.archives(world)
 
     async def snapshots(self, repository: str, detailed: Collection[str] | None = None) -> tuple[SnapshotSeen, ...]:
-        del repository
         async with self._call("snapshots") as world:
-            return snapshots.listed(_with_repository(world), detailed)
+            return snapshots.listed(_with_repository(world), repository, detailed)
 
     async def mounts(self) -> tuple[Mount, ...]:
         async with self._call("mounts") as world:

@@ -10,7 +10,7 @@ from shardlift.model.restore import Contents, NameKind, RestoreOrder, RestoresSe
 from shardlift.simulator import restores
 from shardlift.simulator.indices import Calling
 from shardlift.simulator.parts import SavedIndex
-from shardlift.simulator.snapshots import REPOSITORY
+from shardlift.simulator.snapshots import REPOSITORY, stored
 from shardlift.simulator.world import World
 
 _REFUSED = 400
@@ -25,8 +25,8 @@ class SimRestores:
 
     async def holders(self, snapshot: str, uuid: str = "") -> Mapping[str, str]:
         async with self._call("holders", snapshot) as world:
-            worlds = {REPOSITORY.name: world, **(self._others() if uuid else {})}
-            found = {name: one.snapshots[snapshot].uuid for name, one in worlds.items() if snapshot in one.snapshots}
+            worlds = {**dict.fromkeys((REPOSITORY.name, *world.archives), world), **(self._others() if uuid else {})}
+            found = {name: held.uuid for name, one in worlds.items() if (held := stored(one, name).get(snapshot))}
             return {name: its for name, its in found.items() if uuid in {"", its}}
 
     async def contents(self, repository: str, snapshot: str) -> Contents:

@@ -91,6 +91,9 @@ def to_document(world: World) -> Document:
         "effects": world.effects,
         "snapshotting": sorted(world.snapshotting),
         "snapshots": _SNAPSHOTS.dump_python(tuple(world.snapshots.values()), mode="json"),
+        "repository_location": world.repository_location,
+        "archives": world.archives,
+        "archived": {at: _SNAPSHOTS.dump_python(tuple(one), mode="json") for at, one in world.archived.items()},
         "saved_indices": _saved_indices().dump_python(world.saved_indices, mode="json", exclude_defaults=True),
         "restores": {name: asdict(one) for name, one in world.restores.items()},
         "reindexing": {task: asdict(one) for task, one in world.reindexing.items()},
@@ -138,6 +141,9 @@ def _restore(world: World, document: Mapping[str, Any]) -> None:
     world.snapshotting = frozenset((index, shard) for index, shard in document["snapshotting"])
     # Files of older versions have no snapshots, and no reindexing.
     world.snapshots = {one.name: one for one in _SNAPSHOTS.validate_python(document.get("snapshots", ()))}
+    world.repository_location = document.get("repository_location", "snapshots")
+    world.archives = dict(document.get("archives", {}))
+    world.archived = {at: list(_SNAPSHOTS.validate_python(one)) for at, one in document.get("archived", {}).items()}
     world.saved_indices = _saved_indices().validate_python(document.get("saved_indices", {}))
     world.restores = {name: Restoring(**one) for name, one in document.get("restores", {}).items()}
     world.reindexing = {task: Reindex(**one) for task, one in document.get("reindexing", {}).items()}

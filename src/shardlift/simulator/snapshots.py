@@ -9,13 +9,13 @@ from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 
 from shardlift.errors import EngineError
-from shardlift.model import Observation, RepositorySeen, SnapshotSeen, SnapshotState
-from shardlift.model.backups import with_backups
+from shardlift.model import Observation, RepositorySeen, SnapshotSeen, SnapshotState, backups
+from shardlift.model.abandoned_history import AbandonedHistory, Definition, affected_since, locate, mark_unsafe
 from shardlift.simulator import movement
 from shardlift.simulator.parts import MIB, SavedIndex, SimIndex
 from shardlift.simulator.state import ClusterState
 
-REPOSITORY = RepositorySeen("simulated")
+REPOSITORY = RepositorySeen(backups.REPOSITORY)
 _BYTES_PER_S = 40 * MIB  # of each data node, the engines' default
 _LEAST_S = 1.0
 _NOT_FOUND = 404
@@ -57,16 +57,47 @@ def delete(cluster: ClusterState, name: str) -> None:
         movement.reroute(cluster)
 
 
-def observed(cluster: ClusterState, seen: Observation) -> Observation:
+def register(cluster: ClusterState, name: str, definition: Definition) -> None:
+    """Register a read-only repository, or the only writable one. Snapshots stay at the location they were taken in."""
+    location = locate(definition)
+    if definition["settings"].get("readonly"):
+        cluster.archives[name] = location
+        return
+    cluster.archived[cluster.repository_location] = list(cluster.snapshots.values())
+    cluster.snapshots = {one.name: one for one in cluster.archived.pop(location, ())}
+    cluster.repository_location, cluster.repository_disabled = location, False
+
+
+def definitions(cluster: ClusterState) -> dict[str, Definition]:
+    settings = {name: {"location": location, "readonly": "true"} for name, location in cluster.archives.items()}
+    settings[REPOSITORY.name] = {"location": cluster.repository_location}
+    return {name: {"type": "fs", "settings": one} for name, one in settings.items()}
+
+
+def archives(cluster: ClusterState) -> tuple[RepositorySeen, ...]:
+    return tuple(RepositorySeen(name, read_only=True) for name in cluster.archives)
+
+
+def stored(cluster: ClusterState, repository: str) -> dict[str, SnapshotSeen]:
+    """Return the snapshots of a read-only repository. Every other name means the writable one."""
+    archived = cluster.archived.get(cluster.archives.get(repository, ""))
+    return cluster.snapshots if archived is None else {one.name: one for one in archived}
+
+
+def observed(cluster: ClusterState, seen: Observation, abandoned: tuple[AbandonedHistory, ...]) -> Observation:
     """Return the observation with the backup of each index."""
-    return with_backups(seen, (REPOSITORY,), {REPOSITORY.name: cluster.snapshots.values()}, {})
+    location, found = cluster.repository_location, cluster.snapshots.values()
+    own = replace(REPOSITORY, unsafe=affected_since(abandoned, location, found) is not None)
+    return backups.with_backups(
+        seen, (own, *archives(cluster)), {own.name: mark_unsafe(abandoned, location, found)}, {}
+    )
 
 
-def listed(cluster: ClusterState, detailed: Collection[str] | None) -> tuple[SnapshotSeen, ...]:
+def listed(cluster: ClusterState, repository: str, detailed: Collection[str] | None) -> tuple[SnapshotSeen, ...]:
     """Return the snapshots. As in the engines, they have times and shards only on request."""
     return tuple(
         one if detailed is None or name in detailed else SnapshotSeen(name, one.state, one.indices, None, None, 0, 0)
-        for name, one in cluster.snapshots.items()
+        for name, one in stored(cluster, repository).items()
     )
 
 

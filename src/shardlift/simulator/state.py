@@ -65,6 +65,9 @@ class ClusterState:
         self.flow_number = 0
         self.snapshotting: frozenset[Group] = frozenset()
         self.snapshots: dict[str, SnapshotSeen] = {}
+        self.repository_location = "snapshots"
+        self.archives: dict[str, str] = {}  # locations of read-only repositories, by name
+        self.archived: dict[str, list[SnapshotSeen]] = {}  # snapshots at earlier locations
         self.saved_indices: dict[str, dict[str, SavedIndex]] = {}  # by snapshot and name
         self.restores: dict[str, Restoring] = {}
         self.reindexing: dict[str, Reindex] = {}

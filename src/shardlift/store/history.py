@@ -7,6 +7,7 @@ from datetime import datetime
 from sqlalchemy import delete, func, or_, select
 
 from shardlift.model import TaskStatus
+from shardlift.store.abandoned_history import IS_ROLLBACK
 from shardlift.store.database import Database
 from shardlift.store.tables import job, setting_change, task
 
@@ -17,7 +18,8 @@ async def forget_before(database: Database, before: datetime) -> int:
     """Delete the tasks and jobs that ended before this time. Return the number of these tasks.
 
     A cluster keeps its newest task, those whose changes are not restored, and those since a job that stays. It
-    also keeps all tasks after such a one, because they decide whether it may be retried.
+    also keeps all tasks after such a one, because they decide whether it may be retried. Manual rollbacks and their
+    upgrades stay, because they decide which snapshots count as backups.
     """
     other, newest = task.alias(), select(func.max(task.c.sequence)).group_by(task.c.cluster_id)
     stays = or_(
@@ -37,6 +39,9 @@ async def forget_before(database: Database, before: datetime) -> int:
     old = old.where(task.c.sequence < first.c.sequence).order_by(task.c.sequence).limit(_AT_ONCE)
     async with database.write() as connection:
         await connection.execute(delete(job).where(job.c.ended_at < before, job.c.status != "RUNNING"))
+        rollbacks = (await connection.execute(select(task.c.id, task.c.plan).where(IS_ROLLBACK))).all()
+    needed = [one for row in rollbacks if not row.plan.get("automatic") for one in (row.id, row.plan["undoes"])]
+    old = old.where(task.c.id.not_in(needed))
     count = 0
     while True:  # ends with the last old task
         async with database.write() as connection:

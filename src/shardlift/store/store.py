@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
@@ -25,6 +26,7 @@ from shardlift.model import (
 )
 from shardlift.model.job import JobKind
 from shardlift.model.task import NEW_IMAGE
+from shardlift.store.abandoned_history import IS_ROLLBACK, read_histories
 from shardlift.store.codec import (
     cluster_from,
     node_from,
@@ -44,6 +46,10 @@ from shardlift.store.turns import ACTIVE_JOB, SPARE, TURNS, turn_time
 from shardlift.text.printed import command
 
 _TASKS, _NODES = with_text_of(task.c.plan), with_text_of(node.c.roles)
+_KINDS = select(task.c.cluster_id, task.c.kind, task.c.status).where(
+    task.c.cluster_id.in_(bindparam("clusters", expanding=True))
+)
+_RUNNING_AND_ROLLBACKS = _KINDS.where(task.c.status == str(TaskStatus.RUNNING)).union_all(_KINDS.where(IS_ROLLBACK))
 # An upgrade changes the image, and a newer task of the same kind has done the same work.
 _LATER = task.alias()
 _NEWER = (
@@ -440,11 +446,12 @@ async def _with_nodes(connection: AsyncConnection, rows: Sequence[Row[Any]]) -> 
     members: dict[str, list[Node]] = defaultdict(list)
     for row in await connection.execute(_NODES.where(node.c.cluster_id.in_(ids)).order_by(node.c.position)):
         members[row.cluster_id].append(node_from(row))
-    running = select(task.c.cluster_id, task.c.kind).where(
-        task.c.cluster_id.in_(ids), task.c.status == str(TaskStatus.RUNNING)
-    )
-    busy = {row.cluster_id: row.kind for row in await connection.execute(running)}
-    return tuple(cluster_from(row, members[row.id], busy.get(row.id)) for row in rows)
+    tasks = (await connection.execute(_RUNNING_AND_ROLLBACKS, {"clusters": ids})).all()
+    busy = {row.cluster_id: row.kind for row in tasks if row.status == TaskStatus.RUNNING}
+    found = {row.id: cluster_from(row, members[row.id], busy.get(row.id)) for row in rows}
+    for one in sorted({row.cluster_id for row in tasks if row.kind == TaskKind.ROLLING_BACK}):
+        found[one] = replace(found[one], abandoned=await read_histories(connection, one))
+    return tuple(found.values())
 
 
 _REMOVING = "its deletion has begun"

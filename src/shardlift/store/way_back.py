@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Self
 
@@ -10,7 +11,9 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.model import Kept, Task, TaskStatus
+from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.job import JobKind
+from shardlift.store.abandoned_history import read_histories, record_repositories, upgraded_at
 from shardlift.store.codec import from_json, to_json
 from shardlift.store.database import Database
 from shardlift.store.jobs import abort_job
@@ -55,6 +58,22 @@ class WayBackJournal(Journal):
 
     async def _set_kept(self, connection: AsyncConnection, text: str | None) -> None:
         await connection.execute(update(cluster).where(cluster.c.id == self.lease.cluster_id).values(kept=text))
+
+    async def abandoned(self) -> tuple[AbandonedHistory, ...]:
+        """Return the current `Cluster.abandoned`."""
+        async with self._database.read() as connection:
+            return await read_histories(connection, self.lease.cluster_id)
+
+    async def upgraded_at(self, upgrade_id: str) -> datetime:
+        async with self._database.read() as connection:
+            return await upgraded_at(connection, upgrade_id)
+
+    async def record_repositories(
+        self, rollback_id: str, exposed: Mapping[str, Sequence[str]] | None, clean: frozenset[str]
+    ) -> None:
+        """Store these fields of the rollback's `AbandonedHistory`."""
+        async with self._fenced() as connection:
+            await record_repositories(connection, rollback_id, exposed, clean)
 
     async def changes_of(self, task_id: str) -> tuple[SettingChange, ...]:
         """Return all that a task has changed, the oldest first, whether it is reverted or not."""

@@ -45,6 +45,7 @@ _REQUESTS = {
     "write a runbook": "write_runbook",
     "take a snapshot": "snapshot.create take_snapshot",
     "restore a snapshot": "snapshot.restore restore_snapshot",
+    "rotate snapshot repositories": "snapshot.rotate rotate_repositories",
     "delete a snapshot": "snapshot.delete delete_snapshot remove_snapshot",
     "stop a snapshot": "stop_snapshot",
     "change the snapshot policy": "snapshot.policy",

@@ -120,6 +120,9 @@ def last_snapshot(saved: LastSnapshots | None, now: datetime) -> Fact:
         return Fact(label, "Unknown")
     if not saved.indices:
         return Fact(label, "Not needed", "There is no index")
+    if saved.unsafe:
+        last = "No complete backup" if saved.missing or not saved.oldest_at else when(saved.oldest_at, now)
+        return Fact(label, last, "A rollback made a repository unsafe. See shardlift docs snapshots", warns=True)
     if saved.missing:
         none = len(saved.missing) == saved.indices
         lacking = f"{count(len(saved.missing), 'index', 'indices')} of {saved.indices:,}"

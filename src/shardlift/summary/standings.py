@@ -172,7 +172,7 @@ async def survey(service: Service, standing: Standing) -> Survey | None:
 
     async def ask(_last: Survey | None) -> Survey:
         async with service.backend.engine(standing.cluster) as engine:
-            return Survey.of(await engine.observe(backups=True))
+            return Survey.of(await engine.observe(backups=True, abandoned=standing.cluster.abandoned))
 
     if standing.seen.health is None:
         return None

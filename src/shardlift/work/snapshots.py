@@ -21,18 +21,23 @@ from shardlift.access.rights import Right, guarded, needs
 from shardlift.engine.protocol import Engine
 from shardlift.errors import BusyError, EngineError, NotFoundError, RefusedError, ShardliftError, UsageError
 from shardlift.execution.backend import Backend
+from shardlift.execution.downtime.repositories import verify_repositories
 from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.protocol import Provisioner, able
 from shardlift.model import FREQUENCIES, Cluster, Snapshot, SnapshotSeen, SnapshotSettings, SnapshotState, parse_period
+from shardlift.model.abandoned_history import DIRECTORY_PREFIX, affected_since, locate, mark_unsafe, taken_since
 from shardlift.model.backups import REPOSITORY, Mount, own_repository
 from shardlift.model.values import listed, spelled
 from shardlift.model.values.names import did_you_mean
+from shardlift.planning.rules.backups import rotation_remedy
 from shardlift.store.leases import Held, Lease
 from shardlift.store.snapshots import AutomaticSnapshots, Note, SnapshotStore
 from shardlift.store.store import Store, require_free
+from shardlift.store.way_back import WayBackJournal
 from shardlift.system.clock import Clock
 from shardlift.text.printed import command, named
 from shardlift.text.readable import some
+from shardlift.work.repository_rotation import Rotation, rotate_repositories
 
 _SNAPSHOTS_MAX = 500
 _KEEP_DAYS_MAX = 90
@@ -81,8 +86,9 @@ class Snapshots:
         try:
             async with self._backend.engine(cluster) as engine:
                 listed = await engine.snapshots(await _repository(cluster, engine, writes=True), ())
+                await self._require_safe(cluster, engine)
             await self._require_room(cluster, {one.name for one in listed})
-        except (NoRepositoryError, UsageError, EngineError) as error:
+        except (RefusedError, UsageError, EngineError) as error:
             return error
         return None
 
@@ -106,6 +112,7 @@ class Snapshots:
     async def create_under(self, lease: Lease, cluster: Cluster, name: str, description: str) -> Snapshot:
         """Start a snapshot of all indices, for a job that holds the lease. Raises as `create` does."""
         async with self._backend.engine(cluster) as engine:
+            await self._require_safe(cluster, engine)
             return await self._create(lease, cluster, engine, name, Note(description))
 
     @needs(Right.TAKE_SNAPSHOTS)
@@ -118,7 +125,20 @@ class Snapshots:
         async with self._acting(cluster) as (engine, lease):
             found = _chosen(cluster, await self._list(cluster, engine, ()), ref)
             note("snapshot.delete", subject=found.seen.name)
+            repository = await _repository(cluster, engine)
+            await verify_repositories(engine, self._journal(lease), repository)  # while the snapshot is still evidence
             await _delete(lease, cluster, engine, [found])
+            await verify_repositories(engine, self._journal(lease), repository)
+
+    @needs(Right.ROLL_BACK)
+    async def rotate(self, cluster: Cluster) -> tuple[Rotation, ...]:
+        """Give each repository that a rollback affected an empty location. Raises BusyError and RefusedError."""
+        note("snapshot.rotate", project_id=cluster.project_id, cluster_id=cluster.id)
+        async with self._acting(cluster) as (engine, lease):
+            journal = self._journal(lease)
+            if kind_of(cluster.driver).created and await journal.abandoned() and not await _location(cluster, engine):
+                await self._add_repository(lease, cluster, engine)
+            return await rotate_repositories(engine, journal)
 
     @needs(Right.TAKE_SNAPSHOTS)
     async def configure(self, cluster: Cluster, settings: SnapshotSettings, *, delete_automatic: bool = False) -> None:
@@ -180,16 +200,21 @@ class Snapshots:
             if name in {one.seen.name for one in listed if not one.seen.foreign}:
                 return  # a crash came between the snapshot and its record
             await self._expire(lease, cluster, engine, listed)
-            await self._create(lease, cluster, engine, name, Note(automatic=True), indices=wanted.settings.indices)
+            taken = await self._create(
+                lease, cluster, engine, name, Note(automatic=True), indices=wanted.settings.indices
+            )
+            if taken.seen.unsafe:
+                _log.warning("automatic snapshot may not restore", snapshot=name, remedy=rotation_remedy(cluster.name))
             _log.info("automatic snapshot", cluster=cluster.name, snapshot=name)
 
     async def _expire(self, lease: Lease, cluster: Cluster, engine: Engine, listed: tuple[Snapshot, ...]) -> None:
         """Delete automatic snapshots that are too old, but never the newest good one, nor one that an index needs."""
         before = self._clock.now() - timedelta(days=cluster.snapshots.keep_days)
         automatic = [one for one in listed if one.automatic]
-        newest = next((one for one in automatic if one.seen.state is SnapshotState.SUCCESS), None)
+        complete = [one for one in automatic if one.seen.state is SnapshotState.SUCCESS]
+        newest = complete[:1] + [one for one in complete if not one.seen.unsafe][:1]
         for one in automatic:
-            if one is newest or one.seen.started_at is None or one.seen.started_at >= before:
+            if one in newest or one.seen.started_at is None or one.seen.started_at >= before:
                 continue
             try:
                 await _delete(lease, cluster, engine, [one])
@@ -219,6 +244,7 @@ class Snapshots:
         await self._require_room(cluster, names, name)
         if kind_of(cluster.driver).created:
             await self._add_repository(lease, cluster, engine)
+        await verify_repositories(engine, self._journal(lease), repository)
         # The note comes first: if the answer is lost or we crash, an automatic snapshot must still expire.
         await self._kept.write_note(cluster.id, name, about, names)
         lease.check()
@@ -238,6 +264,25 @@ class Snapshots:
             raise EngineError(f"the engine accepted snapshot {name}, but does not list it", remedy="try again")
         return begun
 
+    async def _require_safe(self, cluster: Cluster, engine: Engine) -> None:
+        """Raise RefusedError if a new snapshot could reuse files from the history that a rollback abandoned."""
+        if not (histories := (await self._store.cluster(cluster.id)).abandoned):
+            return
+        if location := await _location(cluster, engine):
+            snapshots = await engine.snapshots(await _repository(cluster, engine))
+            since = affected_since(histories, location, snapshots)
+            names = taken_since(since, snapshots) if since else []
+        else:  # the rollback dropped the registration, and the next snapshot adds it again
+            names = [name for one in histories for known in (one.exposed or {}).values() for name in known]
+        if names:
+            raise RefusedError(
+                f"a new snapshot may reuse files from a rolled-back upgrade, through {some([*map(named, names)])}",
+                remedy=rotation_remedy(cluster.name),
+            )
+
+    def _journal(self, lease: Lease) -> WayBackJournal:
+        return WayBackJournal(self._store.database, lease)
+
     async def _require_room(self, cluster: Cluster, names: Collection[str], name: str | None = None) -> None:
         """Only Shardlift's own snapshots count. Lifecycle policies keep one for each mounted index."""
         own = len((await self._kept.notes(cluster.id)).keys() & names)
@@ -253,6 +298,8 @@ class Snapshots:
     async def _add_repository(self, lease: Lease, cluster: Cluster, engine: Engine) -> None:
         provisioner = able(self._backend.hosts(cluster), Provisioner, "create a folder for snapshots")
         folder = await provisioner.snapshot_folder(cluster.nodes[0])
+        if (current := await _location(cluster, engine)).startswith(f"{folder}/{DIRECTORY_PREFIX}"):
+            folder = current
         rates = {
             "max_snapshot_bytes_per_sec": cluster.snapshots.max_snapshot_rate,
             "max_restore_bytes_per_sec": cluster.snapshots.max_restore_rate,
@@ -287,6 +334,8 @@ class Snapshots:
         except NoRepositoryError:
             return ()
         seen, notes = await asyncio.gather(engine.snapshots(repository, detailed), self._kept.notes(cluster.id))
+        if histories := (await self._store.cluster(cluster.id)).abandoned:
+            seen = tuple(mark_unsafe(histories, await _location(cluster, engine), seen))
         none = Note()
         found = [_snapshot(cluster, one, none if one.foreign else notes.get(one.name, none)) for one in seen]
         return tuple(sorted(found, key=_started_s, reverse=True))
@@ -376,6 +425,12 @@ async def _repository(cluster: Cluster, engine: Engine, *, writes: bool = False)
         f"cluster {cluster.name} has {has}",
         remedy=f"register a writable one with the name {REPOSITORY} (`shardlift docs snapshots`){other}",
     )
+
+
+async def _location(cluster: Cluster, engine: Engine) -> str:
+    """Return the location of the cluster's repository, or an empty string if it is not registered."""
+    definition = (await engine.repository_definitions()).get(await _repository(cluster, engine))
+    return locate(definition) if definition else ""
 
 
 def _snapshot(cluster: Cluster, seen: SnapshotSeen, about: Note) -> Snapshot:

@@ -98,6 +98,11 @@ async def _snapshot(ctx: JobContext, name: str, image: Image) -> Wait | None:
         return ctx.blocked(image, f"its snapshot cannot begin: {with_remedy(error)}", AGAIN_S)
     if found.seen.state is SnapshotState.RUNNING:
         return Wait(WaitKind.OTHER, f"its snapshot {name} to end", until=soon)
+    if found.seen.unsafe:
+        rotate = command("shardlift snapshot rotate {}", ctx.cluster.name)
+        return ctx.blocked(
+            image, f"its snapshot {name} may reuse files from a rolled-back upgrade; remedy: run `{rotate}`", AGAIN_S
+        )
     if found.seen.state is SnapshotState.SUCCESS:
         return None
     again = command("shardlift snapshot delete {} {}", ctx.cluster.name, name)

@@ -68,6 +68,7 @@ _ROUTES = {
         POST A/tasks/{task_id}/finalize; GET /tasks/{task_id}/finalize; POST /tasks/{task_id}/finalize""",
     "roll an upgrade back": """
         POST A/tasks/{task_id}/rollback; POST A/tasks/{task_id}/rollback/checks
+        POST A/clusters/{cluster}/repositories/rotate
         GET /tasks/{task_id}/rollback; POST /tasks/{task_id}/rollback""",
     "repair clusters": "POST /clusters/{name}/start; POST /clusters/{name}/allocation",
     "take, restore and delete snapshots": """

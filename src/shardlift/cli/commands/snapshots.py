@@ -17,7 +17,7 @@ from shardlift.cli.display.restores import followed, print_outcome, print_standi
 from shardlift.cli.options.common import ClusterRef
 from shardlift.errors import NotFoundError, ShardliftError
 from shardlift.model import SnapshotState
-from shardlift.text.printed import command
+from shardlift.text.printed import command, named
 from shardlift.text.readable import counted, moment
 
 app = typer.Typer(no_args_is_help=True)
@@ -39,7 +39,7 @@ def create(
     no_wait: Annotated[bool, typer.Option("--no-wait", help="Return while the snapshot runs.")] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Take a snapshot and wait for its end. Exit code 1 if it failed or if shards are missing."""
+    """Take a snapshot and wait for its end. Exit code 1 if it failed, lacks shards or is unsafe after a rollback."""
     client = client_of(context)
     called = name or f"snapshot-{datetime.now(UTC):%Y%m%d-%H%M%S}"
     body = {"name": called, "description": description, "indices": indices}
@@ -51,7 +51,7 @@ def create(
         print_json(taken)
     else:
         _answer(taken, cluster)
-    if taken["state"] in {SnapshotState.PARTIAL, SnapshotState.FAILED}:
+    if taken["state"] in {SnapshotState.PARTIAL, SnapshotState.FAILED} or taken.get("unsafe"):
         raise typer.Exit(1)
 
 
@@ -116,6 +116,25 @@ def delete(
         Sheet(stdout()).headline("ok", f"The snapshot {snapshot} is deleted.").print()
 
 
+@app.command("rotate")
+def rotate(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False) -> None:
+    """Point repositories at an empty subdirectory after a rollback, so that new snapshots restore. Deletes nothing."""
+    result = client_of(context).post("clusters", cluster, "repositories", "rotate")
+    if as_json:
+        print_json(result)
+        return
+    sheet, rotated = Sheet(stdout()), result["rotated"]
+    if not rotated:
+        sheet.headline("ok", "No repository needs rotation.").print()
+        return
+    sheet.headline("ok", f"Rotated {counted(len(rotated), 'repository', 'repositories')}.")
+    for one in rotated:
+        name, location, archive = (named(one[key]) for key in ("repository", "location", "archive"))
+        sheet.text(f"{name} now writes to {location}. Its earlier snapshots are in the read-only repository {archive}.")
+    sheet.text("Take a new snapshot now. It will be a full copy:")
+    sheet.command(command("shardlift snapshot create {}", cluster)).print()
+
+
 def _found(wanted: Document, listed: list[Document]) -> Document:
     for one in listed:
         if one["snapshot_id"] == wanted["snapshot_id"]:
@@ -126,7 +145,11 @@ def _found(wanted: Document, listed: list[Document]) -> Document:
 def _answer(snapshot: Document, cluster: str) -> None:
     sheet, name, state = Sheet(stdout()), snapshot["name"], snapshot["state"]
     indices = f"{len(snapshot['indices'])} {'index' if len(snapshot['indices']) == 1 else 'indices'}"
-    if state == SnapshotState.RUNNING:
+    if snapshot.get("unsafe"):
+        sheet.headline("trouble", f"The snapshot {name} does not count as a backup.")
+        sheet.text("It may reuse files from a rolled-back upgrade. Rotate the repository, then take a new snapshot:")
+        sheet.command(command("shardlift snapshot rotate {}", cluster))
+    elif state == SnapshotState.RUNNING:
         sheet.headline("running", f"The engine takes the snapshot {name} of {indices}.")
         sheet.text("See whether it is complete:").command(command("shardlift snapshot list {}", cluster))
     elif state == SnapshotState.SUCCESS:
@@ -140,4 +163,5 @@ def _answer(snapshot: Document, cluster: str) -> None:
 def _state(snapshot: Document) -> str:
     missing = f"{snapshot['failed_shards']} of {counted(snapshot['shards'], 'shard')} missing"
     words = _STATES.get(snapshot["state"], snapshot["state"].lower())
+    words += ", unsafe after rollback" if snapshot.get("unsafe") else ""
     return f"{words}, {missing}" if snapshot["failed_shards"] else words

@@ -6,7 +6,7 @@ It needs no answer of the cluster until then, because the new version may not ru
 from __future__ import annotations
 
 import uuid
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from contextlib import suppress
 from datetime import datetime
 
@@ -14,10 +14,10 @@ from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError, RefusedError
 from shardlift.execution.context import Outcome, StepContext, StepFailedError, Steps, not_needed
 from shardlift.execution.downtime.rejoin import Rejoin
+from shardlift.execution.downtime.repositories import record_exposed, repair_repositories
 from shardlift.execution.downtime.state import Downtime
 from shardlift.execution.host_work import host_work
 from shardlift.execution.steps.traffic_removal import traffic_removal
-from shardlift.execution.undo_log import PASSING
 from shardlift.model import Cluster, NodePlan, Plan, Policy, SubStep, Task, TaskKind, TaskStatus
 from shardlift.text.printed import command
 from shardlift.text.readable import some
@@ -108,6 +108,8 @@ class RollbackSteps:
         await self._require_kept(ctx)
         if ctx.node.name == self._downtime.task.total[0]:
             await require_same_nodes(ctx.cluster, ctx.engine, self._downtime.task.total)
+            if not self._downtime.task.plan.automatic:
+                await record_exposed(ctx, self._downtime.journal, self._key)
         await ctx.keeper.verify_kept(ctx.node, key=self._key)
         return Outcome(
             f"The host has all that {ctx.image.reference} needs, and no kept file has changed.",
@@ -154,16 +156,4 @@ class RollbackSteps:
         """The engine disables a repository in which the new version has taken or deleted a snapshot."""
         if self._downtime.task.plan.automatic:  # the new version has had no master
             return ()
-        broken: dict[str, Mapping[str, object]] = {}
-        try:
-            definitions = await ctx.engine.repository_definitions()
-        except EngineError as error:
-            if error.status in PASSING:
-                raise
-            return (f"Shardlift cannot check the snapshot repositories: {error.message}",)
-        for name, definition in definitions.items():
-            try:
-                await ctx.engine.snapshots(name, detailed=())
-            except EngineError:
-                broken[name] = definition
-        return await ctx.undo_log.register_again(broken)
+        return await repair_repositories(ctx, self._downtime.journal)

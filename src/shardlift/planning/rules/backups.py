@@ -22,7 +22,8 @@ def indices_backed_up(rule_input: RuleInput) -> Iterator[Finding]:
 
     A snapshot does not count if it was taken before the index was created or restored, or if its repository is
     read-only. The rule warns if the newest snapshot of an index is older than two days or lacks shards. It also warns
-    of each repository that is broken or slow, and counts the others.
+    of each repository that is broken or slow, and counts the others. After a rollback, snapshots that may contain
+    files from the rolled-back upgrade do not count, and the rule warns about their repository.
     """
     if not rule_input.backup_check:
         return
@@ -67,12 +68,23 @@ def snapshot_needed(rule_input: RuleInput, without: str) -> Iterator[Finding]:
             remedy=_take(rule_input),
         )
     for one in seen.repositories:
+        if one.unsafe:
+            yield warns(
+                reason=f"new snapshots in repository {named(one.name)} do not count as backups",
+                evidence="they may reuse files from a rolled-back upgrade, and then fail to restore",
+                remedy=rotation_remedy(rule_input.cluster.name),
+            )
         if one.problem:
             yield warns(
                 reason=f"the repository {named(one.name)} is broken or slow, and what it cannot show does not count",
                 evidence=one.problem,
                 remedy="repair its storage; if the engine has disabled it, register it anew",
             )
+
+
+def rotation_remedy(cluster: str) -> str:
+    """Return how to get a restorable snapshot after a rollback."""
+    return f"run `{command('shardlift snapshot rotate {}', cluster)}`, then take a new snapshot"
 
 
 def snapshot_option(rule_input: RuleInput) -> str:
@@ -110,17 +122,20 @@ def _has_own_repository(rule_input: RuleInput) -> bool:
     """Return whether Shardlift itself can take a snapshot. A cluster without an id is one that it does not know."""
     cluster = rule_input.cluster
     if not cluster.id or cluster.driver not in {ADOPTED, SSH}:
-        return bool(cluster.id)
+        own = own_repository(rule_input.seen.repositories, "")
+        return bool(cluster.id) and not (own and own.unsafe)
     own = own_repository(rule_input.seen.repositories, cluster.snapshots.bucket)
-    return own is not None and not (own.read_only or own.problem)
+    return own is not None and not (own.read_only or own.problem or own.unsafe)
 
 
 def _take(rule_input: RuleInput) -> str:
     """Return how to take a snapshot of all indices, into a repository that works."""
     cluster, seen = rule_input.cluster, rule_input.seen
-    working = [one for one in seen.repositories if not (one.read_only or one.problem)]
+    working = [one for one in seen.repositories if not (one.read_only or one.problem or one.unsafe)]
     if _has_own_repository(rule_input):
         return f"run `{command('shardlift snapshot create {}', cluster.name)}`"
+    if not working and any(one.unsafe for one in seen.repositories):
+        return rotation_remedy(cluster.name)
     if not working:
         return "register a repository that works (`shardlift docs snapshots`), and take a snapshot"
     used = Counter(one.repository for one in seen.backups.values())

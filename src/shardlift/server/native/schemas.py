@@ -425,6 +425,10 @@ class SnapshotDocument(Document):
     )
     description: str = Field(description="What its request said about it")
     automatic: bool = Field(description="Whether a policy took it")
+    unsafe: bool = Field(
+        validation_alias=AliasPath("seen", "unsafe"),
+        description="Whether it may contain files from a rolled-back upgrade, and so does not count as a backup",
+    )
     indices: list[str] = Field(validation_alias=AliasPath("seen", "indices"), description="Names of the indices in it")
     shards: int = Field(validation_alias=AliasPath("seen", "shards"), description="How many shards it should have")
     failed_shards: int = Field(

@@ -32,6 +32,20 @@ class SnapshotPage(BaseModel):
     snapshots: list[SnapshotDocument] = Field(description="All of them")
 
 
+class RotationDocument(Document):
+    """A repository with a new location."""
+
+    repository: str = Field(description="Repository name, which is unchanged")
+    location: str = Field(description="Where new snapshots are stored")
+    archive: str = Field(description="The read-only repository with the earlier snapshots")
+
+
+class RotationPage(BaseModel):
+    """The result of a rotation."""
+
+    rotated: list[RotationDocument] = Field(description="Empty if no repository needed rotation")
+
+
 class RestoreBody(BaseModel):
     """What is restored, where, and under which names."""
 
@@ -104,6 +118,13 @@ async def take_snapshot(found: OfCluster) -> SnapshotDocument:
         found.cluster, body.name, description=body.description, indices=body.indices
     )
     return SnapshotDocument.model_validate(made)
+
+
+@router.post("/repositories/rotate", summary="Rotates snapshot repositories after a rollback")
+@serves(Snapshots.rotate)
+async def rotate_repositories(found: OfCluster) -> RotationPage:
+    """Points each affected repository at an empty subdirectory. Deletes no snapshot."""
+    return RotationPage(rotated=await found.service.snapshots.rotate(found.cluster))
 
 
 @router.delete("/snapshots/{snapshot}", summary="Deletes a snapshot")

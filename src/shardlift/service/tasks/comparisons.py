@@ -114,7 +114,7 @@ class Comparisons:
         """Return the order with its host. Raises an error for all that would end it later."""
         nodes = [_node(cluster, request.on)] if request.on else list(cluster.nodes)
         async with self._backend.engine(cluster) as engine:
-            seen = await engine.observe(backups=True)
+            seen = await engine.observe(backups=True, abandoned=cluster.abandoned)
             members = {node: seen.members[node.name] for node in nodes if node.name in seen.members}
             if not members:
                 names = some([node.name for node in nodes])

@@ -146,7 +146,7 @@ def _file_changes(diffs: Mapping[str, tuple[str, ...]]) -> tuple[FileChange, ...
 
 async def _seen(engine: Engine, cluster: Cluster, clock: Clock, *, readiness: bool) -> Observation:
     try:
-        return await observe(engine, clock, readiness=readiness)
+        return await observe(engine, clock, readiness=readiness, abandoned=cluster.abandoned)
     except EngineError as error:
         raise RefusedError(
             f"cluster {cluster.name} does not answer: {error.message}", remedy="start its nodes, then try again"

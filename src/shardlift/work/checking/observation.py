@@ -7,6 +7,7 @@ from dataclasses import replace
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind, Observation
+from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.planning.new_copies import must_observe_again, without_new_indices
 from shardlift.system.clock import Clock
 
@@ -14,13 +15,15 @@ _AGAIN_S = 2.0  # the shards of a new index need half a second
 _SECURITY = ("opensearch-security", "opendistro_security")
 
 
-async def observe(engine: Engine, clock: Clock, *, readiness: bool) -> Observation:
+async def observe(
+    engine: Engine, clock: Clock, *, readiness: bool, abandoned: tuple[AbandonedHistory, ...] = ()
+) -> Observation:
     """Return all that the rules of a check need, without new indices. Some clusters create one every few seconds."""
-    seen = await engine.observe(readiness=readiness, backups=True)
+    seen = await engine.observe(readiness=readiness, backups=True, abandoned=abandoned)
     if not must_observe_again(seen):
         return seen
     await clock.sleep(_AGAIN_S)
-    return without_new_indices(seen, await engine.observe(readiness=readiness, backups=True))
+    return without_new_indices(seen, await engine.observe(readiness=readiness, backups=True, abandoned=abandoned))
 
 
 async def with_privileges(engine: Engine, seen: Observation) -> Observation:

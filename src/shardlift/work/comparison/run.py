@@ -16,6 +16,7 @@ from shardlift.comparing.own import outline, repeatable
 from shardlift.engine.protocol import Engine, Samples
 from shardlift.errors import DriverError, EngineError, RefusedError
 from shardlift.model import Image, Observation
+from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.comparison import (
     Change,
     Comparison,
@@ -51,6 +52,7 @@ class Run:
     engine: Engine
     samples: Samples
     bench: Bench
+    abandoned: tuple[AbandonedHistory, ...] = ()
     _heap_mib: int = 0
     _free_mib: int = 0
     _notes: list[str] = field(default_factory=list)
@@ -60,7 +62,7 @@ class Run:
         """Return the outcome, and an example with values for each of its differences."""
         order, bench = self.order, self.bench
         bench.say("choosing the indices")
-        seen = await self.engine.observe(backups=True)
+        seen = await self.engine.observe(backups=True, abandoned=self.abandoned)
         catalogue, chosen = await self._choose(seen)
         starting = asyncio.create_task(self._start_old(seen))
         try:

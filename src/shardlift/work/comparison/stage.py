@@ -73,7 +73,9 @@ async def _outcome(ctx: JobContext, job: Job, bench: Bench) -> tuple[Outcome, tu
     async with backend.engine(ctx.cluster) as engine:
         assert engine.samples is not None, "the request has made sure"
         try:
-            return await Run(order, target, values.queries, engine, engine.samples, bench).outcome()
+            return await Run(
+                order, target, values.queries, engine, engine.samples, bench, ctx.cluster.abandoned
+            ).outcome()
         except ShardliftError:
             raise
         except Exception as error:  # noqa: BLE001  (its text can have values, which no log and no job may get)

@@ -1,0 +1,61 @@
+"""Reads `AbandonedHistory` from the task records of rollbacks, including those of earlier releases.
+
+Repository findings are stored in the evidence of a rollback's first sub-step. They are discarded if it runs again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime
+
+from sqlalchemy import ColumnElement, func, select, update
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from shardlift.model import SubStep, TaskKind
+from shardlift.model.abandoned_history import AbandonedHistory
+from shardlift.store.tables import step, task
+
+IS_ROLLBACK = task.c.kind == str(TaskKind.ROLLING_BACK)
+_EXPOSED, _CLEAN = "exposed_repositories", "clean_repositories"
+
+
+async def read_histories(connection: AsyncConnection, cluster_id: str) -> tuple[AbandonedHistory, ...]:
+    """Return one history for each upgrade that an operator rolled back, oldest first.
+
+    Automatic rollbacks abandon nothing, because the new version never opened a shard.
+    """
+    rollbacks = select(task.c.id, task.c.plan).where(task.c.cluster_id == cluster_id, IS_ROLLBACK)
+    found = {}
+    for row in (await connection.execute(rollbacks.order_by(task.c.sequence))).all():
+        if row.plan.get("automatic") or (until := await _first_change(connection, row.id)) is None:
+            continue
+        since = await upgraded_at(connection, row.plan["undoes"])
+        evidence = await connection.scalar(select(step.c.evidence).where(_first_step(row.id))) or {}
+        clean = frozenset(evidence.get(_CLEAN, ()))
+        found[row.plan["undoes"]] = AbandonedHistory(row.id, since, until, evidence.get(_EXPOSED), clean)
+    return tuple(found.values())
+
+
+async def upgraded_at(connection: AsyncConnection, upgrade_id: str) -> datetime:
+    """Return a time before the new version first started. An earlier release may have pruned the upgrade task."""
+    changed = await _first_change(connection, upgrade_id)
+    created = changed or await connection.scalar(select(task.c.created_at).where(task.c.id == upgrade_id))
+    return created or datetime.min.replace(tzinfo=UTC)
+
+
+async def record_repositories(
+    connection: AsyncConnection, rollback_id: str, exposed: Mapping[str, Sequence[str]] | None, clean: frozenset[str]
+) -> None:
+    evidence = await connection.scalar(select(step.c.evidence).where(_first_step(rollback_id))) or {}
+    evidence = {**evidence, _EXPOSED: exposed, _CLEAN: sorted(clean)}
+    await connection.execute(update(step).where(_first_step(rollback_id)).values(evidence=evidence))
+
+
+async def _first_change(connection: AsyncConnection, task_id: str) -> datetime | None:
+    query = select(func.min(step.c.begin)).where(step.c.task_id == task_id, step.c.order == SubStep.NODE_REPLACEMENT)
+    at: datetime | None = await connection.scalar(query)
+    return at
+
+
+def _first_step(task_id: str) -> ColumnElement[bool]:
+    return (step.c.task_id == task_id) & (step.c.position == 0)

@@ -1,0 +1,89 @@
+"""A real node with delayed state recovery is upgraded and rolled back. Its snapshots restore only after a rotation."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import httpx
+import pytest
+
+from tests.engine.cluster import linked_images, real_home
+from tests.support.quick_start import Shardlift, command
+
+OLD, NEW = "opensearch:2.19.4", "opensearch:3.4.0"
+
+
+def write(client: httpx.Client, numbers: range, text: str) -> None:
+    for number in numbers:
+        client.put(f"/books/_doc/{number}", json={"text": text}).raise_for_status()
+    client.post("/books/_flush").raise_for_status()
+
+
+def texts(client: httpx.Client, index: str) -> list[str]:
+    hits = client.get(f"/{index}/_search?size=100").raise_for_status().json()["hits"]["hits"]
+    return sorted(hit["_source"]["text"] for hit in hits)
+
+
+def failure(home: Path, line: str) -> str:
+    return printed(home, line, succeeds=False)
+
+
+def printed(home: Path, line: str, *, succeeds: bool = True) -> str:
+    output = home / "output"
+    output.unlink(missing_ok=True)
+    exit_code = Shardlift(home, *line.split(), output=output, errors=output).wait(600)
+    assert (exit_code == 0) == succeeds, output.read_text()
+    return " ".join(output.read_text().split())
+
+
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("registered", ["before", "after"])
+def test_settings_are_restored_and_rotation_gives_a_restorable_snapshot(registered: str) -> None:
+    """`registered`: whether the repository is registered before or after the upgrade."""
+    with real_home() as home:
+        linked_images(home, OLD, NEW)
+
+        def run(line: str) -> str:
+            return command(home, *line.split())
+
+        made = json.loads(run(f"cluster create small --image {OLD} --nodes 1 --json"))
+        try:
+            with httpx.Client(base_url=made["nodes"][0]["url"], timeout=150) as client:
+                (config,) = (home / "nodes").glob("*/*/config/opensearch.yml")
+                config.write_text(f"{config.read_text()}\ngateway.recover_after_time: 20s\n")
+                client.put("/books", json={"settings": {"number_of_replicas": 0}}).raise_for_status()
+                write(client, range(5), "first")
+                if registered == "before":
+                    run("snapshot create small --name before")
+                assert "cluster state recovery" in printed(home, f"upgrade small --to {NEW} --downtime --watch")
+                assert client.get("/_cluster/health").json()["status"] == "green"
+                assert not any(client.get("/_cluster/settings").json().values())
+                write(client, range(5, 10), "lost")
+                run("snapshot create small --name abandoned")
+
+                assert "(abandoned)" in printed(home, "task rollback small --yes --watch")
+                assert not any(client.get("/_cluster/settings").json().values())
+                assert "snapshot rotate small" in failure(home, f"check small --to {NEW} --downtime --snapshot")
+                write(client, range(5, 10), "second")
+                assert "does not count" in failure(home, "snapshot create small --name reused")
+                client.delete("/_snapshot/shardlift/abandoned").raise_for_status()
+                assert "codec" in failure(home, "snapshot restore small reused --rename broken-*")
+                client.delete("/broken-books").raise_for_status()
+                check = f"check small --to {NEW} --downtime --backup-check"
+                assert "rolled-back" in printed(home, check, succeeds=registered == "before")
+
+                (rotated,) = json.loads(run("snapshot rotate small --json"))["rotated"]
+                # SLM and SM take snapshots like this: by repository name, without Shardlift.
+                client.put("/_snapshot/shardlift/scheduled?wait_for_completion=true").raise_for_status()
+                assert "rolled-back" not in printed(home, check)
+                run("snapshot create small --name manual")
+                for name in ("scheduled", "manual"):
+                    run(f"snapshot restore small {name} --rename {name}-*")
+                    assert texts(client, f"{name}-books") == ["first"] * 5 + ["second"] * 5
+                client.get(f"/_snapshot/{rotated['archive']}/reused").raise_for_status()
+                if registered == "before":
+                    run("snapshot restore small before --rename old-*")
+                    assert texts(client, "old-books") == ["first"] * 5
+        finally:
+            run("cluster delete small --yes")
