@@ -56,7 +56,8 @@ def test_settings_are_restored_and_rotation_gives_a_restorable_snapshot(register
                 write(client, range(5), "first")
                 if registered == "before":
                     run("snapshot create small --name before")
-                assert "cluster state recovery" in printed(home, f"upgrade small --to {NEW} --downtime --watch")
+                assert "all settings restored" in printed(home, f"upgrade small --to {NEW} --downtime --watch")
+                assert "recover_after_time" in client.get("/_nodes/settings").text
                 assert client.get("/_cluster/health").json()["status"] == "green"
                 assert not any(client.get("/_cluster/settings").json().values())
                 write(client, range(5, 10), "lost")
