@@ -46,7 +46,13 @@ class FakeCluster:
     def answer(self, name: str, path: str) -> object:
         self.asked.append(path)
         if path.startswith("/_cluster/health"):
-            return {"cluster_name": "books"}
+            counts = {f"{state}_shards": 0 for state in ("active", "relocating", "initializing", "unassigned")}
+            counts |= {
+                "number_of_nodes": len(self.members),
+                "number_of_pending_tasks": 0,
+                "number_of_in_flight_fetch": 0,
+            }
+            return {"cluster_name": "books", "status": "green", "timed_out": False, **counts}
         if path.startswith("/_cluster/settings"):
             aware = {"cluster.routing.allocation.awareness.attributes": self.rack} if self.rack else {}
             return {"persistent": {}, "transient": {}, "defaults": aware}
