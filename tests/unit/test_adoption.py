@@ -29,13 +29,16 @@ Command = Callable[..., tuple[int, Any, str]]
 __all__ = ["start"]
 
 
-def test_cluster_show_reads_the_list_of_nodes_once(shardlift: Command, start: Callable[..., FakeCluster]) -> None:
+def test_cluster_show_does_not_read_the_node_list_per_node(
+    shardlift: Command, start: Callable[..., FakeCluster]
+) -> None:
     cluster = start()
     assert shardlift("cluster", "adopt", "prod", cluster.url)[0] == 0
     cluster.asked.clear()
     cluster.members.pop()
     nodes = shardlift("cluster", "show", "prod", "--json")[1]["nodes"]
-    assert sum(path.startswith("/_cluster/state/master_node,nodes") for path in cluster.asked) == 1
+    # One request for the cluster status, and one for the processes of all three nodes.
+    assert sum(path.startswith("/_cluster/state/master_node,nodes") for path in cluster.asked) == 2
     assert [(node["answers"], node["pid"]) for node in nodes] == [(True, 0), (False, 0), (True, 0)]
 
 
