@@ -10,6 +10,7 @@ import pytest
 from shardlift.errors import DriverError, RefusedError
 from shardlift.execution.executor import Event
 from shardlift.model import HookKind, Policy, Strategy, SubStep, Task, TaskKind, TaskStatus, TrafficHook, WaitKind
+from shardlift.model.downtime import back_at, down_since, downtime_s
 from shardlift.model.requests import RestartRequest
 from shardlift.store.codec import plan_from, plan_to_json
 from shardlift.store.store import set_policy
@@ -116,7 +117,9 @@ async def test_all_nodes_return_by_themselves_while_no_write_can_be_lost(lab: La
         lab.world.nodes[MASTER].fails_with = NEW.id
         back = await lab.drive()
     assert (back.kind, back.status, back.plan.automatic) == (TaskKind.ROLLING_BACK, TaskStatus.SUCCESS, True)
-    assert (await lab.task(task)).status is TaskStatus.FAILED
+    upgrade = await lab.task(task)
+    assert upgrade.status is TaskStatus.FAILED
+    assert downtime_s(back, upgrade) == (back_at(back) - down_since(upgrade)).total_seconds()
     assert lab.world.undone_writes == 0
     await assert_as_before(lab)
     with pytest.raises(RefusedError):

@@ -20,9 +20,14 @@ def back_at(task: Task) -> datetime | None:
     return min((row.end for row in rows if row.status is StepStatus.SUCCESS and row.end is not None), default=None)
 
 
-def downtime_s(task: Task) -> float | None:
-    """Return for how long the cluster was down. None until it is back."""
+def downtime_s(task: Task, undone: Task | None = None) -> float | None:
+    """Return for how long the cluster was down. None until it is back.
+
+    An automatic rollback continues the downtime of the upgrade `undone`.
+    """
     since, back = down_since(task), back_at(task)
+    if task.plan.automatic:
+        since = (down_since(undone) if undone else None) or task.created_at
     return None if since is None or back is None else (back - since).total_seconds()
 
 

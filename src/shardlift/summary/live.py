@@ -91,7 +91,7 @@ def _result(standing: Standing, task: Task) -> str:
     ended = task.ended_at or standing.now
     took, seen = span((ended - (task.begun_at or task.created_at)).total_seconds()), standing.seen
     how = [str(seen.health.status)] if seen.health and not standing.superseded and seen.at >= last_turn(task) else []
-    how += [f"down for {span(down_s)}"] if (down_s := downtime_s(task)) is not None else []
+    how += [f"down for {span(down_s)}"] if (down_s := downtime_s(task, standing.undone)) is not None else []
     how += [] if task.fail_message else ["all settings restored"]
     work = f": {count(len(task.total), 'node')}" if task.kind in _COUNTED else ""
     if task.kind is TaskKind.REJECTING:

@@ -226,7 +226,7 @@ class _Teller:
             to = f" to {self._target}" if task.kind in NEW_IMAGE else ""
             said = text("{} is down as planned for its {}{}{}", self._name, self._noun, to, back_soon(standing))
         expected = "" if task.plan.downtime_s is None else text("{} expected", span(task.plan.downtime_s))
-        since, took_s = down_since(task), downtime_s(task)
+        since, took_s = down_since(task), downtime_s(task, standing.undone)
         so_far = "Not yet" if since is None else text("Since {}", when(since, standing.now))
         third = Fact("Downtime", so_far if took_s is None else span(took_s), expected)
         return self._summary(said, joined((why_returned(standing) if task.plan.automatic else "", self._now())), third)
@@ -489,7 +489,7 @@ class _Teller:
         standing, task, series = self.standing, self.task, self.standing.series
         nodes, total = count(len(task.total), "node"), series.total
         result = result_of(standing)
-        down_s = downtime_s(task)
+        down_s = downtime_s(task, standing.undone)
         refused = total.refused if total is not None and total != Served() and down_s is None else None
         result += "" if down_s is None else f". It was down for {span(down_s)}"
         if refused is not None and (refused or series.is_whole):
