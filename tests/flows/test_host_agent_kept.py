@@ -117,6 +117,7 @@ def test_a_node_returns_to_its_old_files_as_often_as_needed(host: AgentShell) ->
 
 def test_a_return_destroys_nothing_that_is_not_the_engines(host: AgentShell) -> None:
     host.write("one/java_pid1.hprof", "large")
+    modes = {path: path.stat().st_mode for path in (host.folder / "one").rglob("*")}
     before = keep(host)
     upgrade(host)
     newer = {"one/backups/index-1": "snapshot", "engine/config/notes": "mine"}
@@ -125,6 +126,7 @@ def test_a_return_destroys_nothing_that_is_not_the_engines(host: AgentShell) -> 
         host.write(name, text)
     assert ask(host, "return", FIRST) + ask(host, "free") == "changed\tyes\n"
     assert files(host) == before | newer
+    assert {path: path.stat().st_mode for path in modes} == modes
     replaced = {Path(name).name: text for name, text in files(host, "replaced").items()}
     assert replaced == {"new.options": "-XX:+New", "elasticsearch.keystore": "8"}
 

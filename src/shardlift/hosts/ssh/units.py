@@ -237,8 +237,9 @@ class Units(AgentKeeper, Revertible):
 
     async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> ProcessSeen:
         unit = self.unit(node)
-        if (seen := await self.process(node)) is not None:
-            return seen
+        with suppress(DriverError):  # systemd starts no unit twice, so a failed query must not keep the node down
+            if (seen := (await self.agent_of(node.address).process(unit)).living) is not None:
+                return seen
         await self.agent(node).start(unit)
         begun_s = now_s()
         while True:

@@ -73,10 +73,10 @@ shard_files() { awk -F '\t' '{ sub(/^nodes\/0\//, "") } $2 != "d" && $2 != "f" |
 next_tree() { # FOLDER LISTING: make `next` of the present data folder from this one
     next=$data/$trees/next
     as_engine rm -rf -- "$next" && within "$data" mkdir -p "$trees/next" &&
-        named "$2" '$2 == "d"' | within "$next" xargs -r -d '\n' mkdir -p -- &&
+        named "$2" '$2 == "d"' | within "$1" tar --no-recursion -cf - -T - | within "$next" tar -pxf - &&
         named "$2" "\$2 == \"f\" && $LINKED" | within "$1" xargs -r -d '\n' cp -l --parents -t "$next" -- &&
         named "$2" "\$2 == \"f\" && !($LINKED)" |
-        within "$1" xargs -r -d '\n' cp --preserve=timestamps --parents -t "$next" -- || return
+        within "$1" xargs -r -d '\n' cp --preserve=mode,timestamps --parents -t "$next" -- || return
     listing "$next" | cmp -s - "$2" || { echo "its files have changed meanwhile" && false; }
 }
 

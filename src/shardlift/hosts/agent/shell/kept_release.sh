@@ -22,7 +22,7 @@ present_release() { # set package and version
 need_known_data() { # All that the node stores must be in the folders that get a tree.
     ! as_engine grep -qsE '^[^#]*(shared_data|remote_store)' "$conf/$product.yml" ||
         fail "$unit also stores indices outside its data folders: it has path.shared_data or a remote store" "rely on a snapshot"
-    open_data_paths >/dev/null || fail "the data paths of $unit are unknown, because it has no node.lock open" "start the node"
+    proven_data_paths | grep -q . || fail "the data paths of $unit are unknown, because it has no node.lock open" "start the node"
     for_each_path "$(configured_data_paths)" require_no_linked_entry
     need_keepable
 }
@@ -40,7 +40,7 @@ keep_engine() {
     need_known_data
     installation save
     save_installation
-    store_open_data_paths
+    store_data_paths "$(proven_data_paths)" # a retry can find the node stopped
     output=$({ # an agent of protocol 2 needs the list of plugins
         printf '%s\n' "$user" "$group" "$home" "$conf" "$product" "$format" "$version" >"$task/facts" &&
             as_engine ls -A "$home/plugins" >"$task/plugins"

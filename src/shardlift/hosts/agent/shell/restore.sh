@@ -85,13 +85,19 @@ record_installed_files() { # since `watch_configuration`; also in the rollback d
 list_installed_files() { cat "$task/$unit/installed-files" 2>/dev/null; }
 
 # OpenSearch's demo installer writes its certificates again if the node's own have the demo's names. The node then
-# refuses to start. The rehearsal cannot find that, because it runs no package script.
+# refuses to start. The rehearsal cannot find that, because it runs no package script. A file that the engine's user cannot
+# read has no recorded digest, so only its name identifies it.
 remove_demo_certificates() {
     local copy="$task/$unit/configuration" added file
-    added=$(list_installed_files | cut -d ' ' -f 2- | grep -xE '(kirk|esnode)(-key)?\.pem|root-ca\.pem|securityadmin_demo\.sh') || return 0
+    added=$(
+        for file in kirk.pem kirk-key.pem esnode.pem esnode-key.pem root-ca.pem securityadmin_demo.sh; do
+            as_engine test -e "$conf/$file" || continue
+            if as_engine test -r "$conf/$file"; then is_from_installation "$file"; else test -z "${file##kirk*}"; fi && echo "$file"
+        done
+    )
+    test -n "$added" || return 0
     unpack_saved_configuration "$copy"
     for file in $added; do
-        is_from_installation "$file" || continue
         if test -e "$copy/$file" || test -L "$copy/$file"; then
             restore_entry "$copy" "$file"
         elif must_remove "$copy" "$file"; then
