@@ -1,4 +1,4 @@
-"""From a request to a stored task. Each task begins here: rules first, hosts afterwards.
+"""From a request to a stored task. Each task but a rollback or a rejection begins here: rules first, then hosts.
 
 1. Observe the cluster, ask the rules, and plan. A refusal is the answer, and no host has been changed.
 2. Download, inspect and rehearse, under the cluster lease.
