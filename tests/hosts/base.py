@@ -19,9 +19,10 @@ HOSTS_MAX = 9
 _LOCK_TIMEOUT_S = 3600
 # What this machine itself needs. Most machines have all of it.
 _NEEDED = ["iproute2", "openssh-client", "perl", "libacl1", "libip4tc2", "libkmod2", "libseccomp2", "libsystemd-shared"]
-# What each host has. Most tests need the second list, which makes the base system take twice as long.
-_SMALL = ["systemd-sysv", "dbus", "libpam-systemd", "openssh-server", "sudo", "iproute2", "procps", "openssl"]
-_FULL = [*_SMALL, *["python3", "ca-certificates", "gnupg", "dnf", "rpm", "rpm2cpio", "cpio"]]
+_ON_HOSTS = [
+    *("systemd-sysv", "dbus", "libpam-systemd", "openssh-server", "sudo", "iproute2", "procps", "openssl"),
+    *("python3", "ca-certificates", "gnupg", "dnf", "rpm", "rpm2cpio", "cpio"),
+]
 
 # This script turns a bare system into a server as an operator would prepare it.
 _FURNISH = r"""
@@ -172,14 +173,12 @@ def _make_key(folder: Path) -> None:
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "hosts", "-f", folder / "key"], check=True)
 
 
-def base(*, full: bool = True) -> Path:
-    """Return the folder with the hosts' base system. `full`: with Python, dnf and rpm."""
-    if full:
-        return shared("base", [Path(__file__)], functools.partial(_make_base, packages=_FULL)) / "system"
-    return shared("small-base", [Path(__file__)], functools.partial(_make_base, packages=_SMALL)) / "system"
+def base() -> Path:
+    """Return the folder with the hosts' base system."""
+    return shared("base", [Path(__file__)], _make_base) / "system"
 
 
-def _make_base(folder: Path, packages: list[str]) -> None:
+def _make_base(folder: Path) -> None:
     """Make the base system from this machine's own package sources."""
     furnish, log = folder / "furnish", folder.with_suffix(".log")
     libraries = {folder / "nofile.so": _NOFILE, folder / "clock.so": _CLOCK}
@@ -196,7 +195,7 @@ def _make_base(folder: Path, packages: list[str]) -> None:
     # All mounts have their own namespace. So /proc and /dev never stay mounted in the folder, even after a crash.
     command = [
         *("unshare", "--mount", "sh", "-c", f'{mount} && exec "$@"', "sh", "mmdebstrap", "--mode=root"),
-        *("--variant=minbase", f"--include={','.join(packages)}"),
+        *("--variant=minbase", f"--include={','.join(_ON_HOSTS)}"),
         f"--hook-dir={tools()}/share/mmdebstrap/hooks/merged-usr",  # or each host would have all of Perl
         f"--customize-hook=copy-in {' '.join(map(str, (folder / 'key.pub', *libraries)))} /root",
         f'--customize-hook=chroot "$1" sh <{furnish}',

@@ -16,7 +16,7 @@ import tempfile
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 
@@ -66,7 +66,7 @@ _ARCHIVE = """\
 -XX:SharedArchiveFile=/var/lib/{engine}/classes.jsa
 """
 # The package adds no demo configuration, because it finds security settings.
-_INSTALL = r"""
+INSTALL = r"""
 set -e
 sudo mkdir /etc/opensearch
 sudo tar x -C /etc/opensearch
@@ -109,6 +109,14 @@ class Books:
         url = f"https://{address(host)}:9200{path}"
         return httpx.request(method, url, json=body, auth=login, verify=tls, timeout=limits)
 
+    @property
+    def discovery(self) -> dict[str, object]:
+        """The settings with which exactly these hosts form an OpenSearch cluster."""
+        return {
+            "discovery.seed_hosts": [address(name) for name in self.hosts],
+            "cluster.initial_cluster_manager_nodes": list(self.hosts),
+        }
+
     def is_new(self) -> bool:
         """Return whether the cluster is green, runs its first version, and has neither settings nor data."""
         health = f"/_cluster/health?wait_for_status=green&wait_for_nodes={len(self.hosts)}&timeout=1s"
@@ -133,12 +141,17 @@ class Books:
         self.wait()
 
     def boot(self, *, saved: bool) -> None:
-        """Boot the hosts with new disks. `saved`: those with a node get the disks of the new cluster."""
+        """Boot the hosts with new disks. `saved`: those with a node get the disks of the new cluster.
+
+        Otherwise, hosts without a node stay powered off.
+        """
         clear_spare(self.rack)
         names = [name for name in HOSTS if (self.rack.home / name).exists()]
         for name in names:
             self.rack.join(name)
             self.rack.renew(name, self.saved / name if saved and name in self.hosts else None)
+        names = names if saved else list(self.hosts)
+        for name in names:
             self.rack.boot(name, wait=False)
         for name in names:
             self.rack.wait(name)
@@ -182,6 +195,8 @@ def create(books: Books, install: Install, java: str = JAVA) -> None:
     authority.issue("admin")
     for name in (*HOSTS, SPARE):
         authority.issue(name, address=address(name))
+        authority.issue(f"{name}-renewed", address=address(name))
+        authority.issue(f"{name}-expired", datetime.now(UTC) - timedelta(days=1), address=address(name))
     for name in books.hosts:
         install(rack, name, certs, java)
     books.wait()
@@ -205,7 +220,7 @@ def make(books: Books, install: Install) -> None:
 
 
 def install(
-    rack: Rack, name: str, certs: Path, java: str, *, more: Mapping[str, object] | None = None, script: str = _INSTALL
+    rack: Rack, name: str, certs: Path, java: str, *, more: Mapping[str, object] | None = None, script: str = INSTALL
 ) -> None:
     """Install the package on a host, with its configuration and `more` settings, and start the node."""
     with tempfile.TemporaryDirectory() as temporary:

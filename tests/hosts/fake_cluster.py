@@ -10,7 +10,7 @@ from tests.hosts.books import HOSTS, VERSION, Books, create, install
 from tests.hosts.fake_engine import FAILING_VERSION
 from tests.hosts.fake_release import PLUGIN
 from tests.hosts.packages import archive_name, fakes
-from tests.hosts.rack import Rack, address
+from tests.hosts.rack import Rack
 from tests.support.quick_start import command
 
 TARGET = "3.4.0"
@@ -73,13 +73,9 @@ def create_fake_cluster(
     `prepare` is a script that runs on each host before the first start. It can use `$home` and `$releases`.
     """
     books = Books(rack, directory, hosts=HOSTS[:count])
-    discovery = {
-        "discovery.seed_hosts": [address(name) for name in books.hosts],
-        "cluster.initial_cluster_manager_nodes": list(books.hosts),
-    }
     script = _SCRIPT.format(releases=fakes().name, install=_INSTALL[kind], prepare=prepare)
     books.boot(saved=False)
-    create(books, partial(install, more={**discovery, **(settings or {})}, script=script))
+    create(books, partial(install, more={**books.discovery, **(settings or {})}, script=script))
     return books
 
 
@@ -93,3 +89,11 @@ def break_version(books: Books, version: str) -> None:
     """Make this version exit on all hosts before it opens its data. Rehearsals still pass. "" undoes it."""
     for name in books.hosts:
         books.rack.run(name, f"echo {version} | sudo tee {FAILING_VERSION}")
+
+
+def add_service_setting(books: Books, line: str) -> None:
+    """Add a line to the engine's systemd service on all hosts, such as a command that runs at each start or stop."""
+    drop_in = "/etc/systemd/system/opensearch.service.d/test.conf"
+    script = f"sudo install -D -m 644 /dev/stdin {drop_in} && sudo systemctl daemon-reload"
+    for name in books.hosts:
+        books.rack.run(name, script, f"[Service]\n{line}\n".encode())

@@ -17,7 +17,7 @@ import threading
 import time
 import uuid
 from contextlib import suppress
-from http.client import HTTPConnection
+from http.client import HTTPConnection, HTTPException
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -131,10 +131,14 @@ class Node:
 
     def watch(self, address: str) -> None:
         """Ask another node again and again what it knows."""
+        connection = HTTPConnection(address, 9300, timeout=_SILENT_S)  # reconnects after `close`
         while True:
-            said = None
-            with suppress(OSError, ValueError):
-                said = json.loads(ask(address, "GET", "/said")[1])
+            try:
+                connection.request("GET", "/said")
+                said = json.load(connection.getresponse())
+            except (OSError, ValueError, HTTPException):
+                connection.close()
+                said = None
             with self.lock:
                 if said is None:
                     self.alive.pop(address, None)

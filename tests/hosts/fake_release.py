@@ -42,8 +42,8 @@ def unpack(reference: str, root: Path) -> Path:
         "config/opensearch.yml": f"# the settings of {version}\n",
         "config/jvm.options": f"# the options of {version}\n-Xms1g\n-Xmx1g\n",
         "config/log4j2.properties": f"# the logs of {version}\n",
-        "fake/bin/java": "#!/usr/bin/python3 -B\n" + _ENGINE.read_text(),
-        f"fake/bin/tests/hosts/{_DISK.name}": _DISK.read_text(),
+        "lib/jvm/bin/java": "#!/usr/bin/python3 -B\n" + _ENGINE.read_text(),
+        f"lib/jvm/bin/tests/hosts/{_DISK.name}": _DISK.read_text(),
     }
     if version.startswith("3."):
         files |= {"agent/opensearch-agent.jar": "", "config/fips_java.security": "# new in OpenSearch 3\n"}
@@ -54,7 +54,7 @@ def unpack(reference: str, root: Path) -> Path:
         file.chmod(0o755 if text.startswith("#!") else 0o644)
     for name in ("config/jvm.options.d", "logs", "modules"):
         (engine / name).mkdir()
-    (engine / "jdk").symlink_to("fake")  # a link, as in the other packages: dpkg never replaces a directory with one
+    (engine / "jdk").symlink_to("lib/jvm")  # as in the other packages: dpkg never replaces a directory with a link
     return engine
 
 

@@ -13,7 +13,7 @@ import pytest
 
 from tests.hosts.books import HOSTS, Books, open_books
 from tests.hosts.fake_cluster import create_fake_cluster
-from tests.hosts.packages import prepare_all
+from tests.hosts.packages import fakes, prepare_all
 from tests.hosts.rack import Rack, own_rack, temporary_rack
 from tests.hosts.shop import patch_release
 from tests.hosts.small import open_small_books
@@ -23,9 +23,10 @@ from tests.support import needs
 
 @contextmanager
 def running_rack(*, full: bool = True) -> Iterator[Rack]:
-    """Three running hosts. This process is on their network. `full`: with Python, dnf and rpm, and with SPARE."""
+    """Three running hosts. This process is on their network. `full`: with all packages, and with SPARE."""
     needs.root()
-    if full:  # the network of the hosts leads nowhere, so nothing can be downloaded there
+    fakes()  # the network of the hosts leads nowhere, so nothing can be downloaded there
+    if full:
         prepare_all()
         patch_release()
     own = own_rack()
@@ -33,7 +34,7 @@ def running_rack(*, full: bool = True) -> Iterator[Rack]:
         with own.network():
             yield own
         return
-    with temporary_rack(len(HOSTS) + full, full=full) as made:
+    with temporary_rack(len(HOSTS) + full) as made:
         yield made
 
 

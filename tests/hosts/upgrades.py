@@ -27,6 +27,7 @@ from tests.hosts.rack import Rack, address
 from tests.support.quick_start import Shardlift, command
 
 UPGRADE_S = 1500
+REPLACED = "/var/lib/shardlift-replaced"
 _TIDY_S = 120
 # All that the agent may leave behind: nothing.
 _LEFT = "sudo find /run/shardlift* /var/lib/shardlift* /etc/systemd/system -path '*shardlift*' 2>/dev/null; true"
@@ -94,10 +95,14 @@ def refused(home: Path, *words: str) -> str:
         return output.read_text()
 
 
-async def nothing_left(rack: Rack, hosts: Sequence[str] = HOSTS) -> None:
-    """Wait until Shardlift has removed all its files from the hosts. It does so after the end of a task."""
+async def nothing_left(rack: Rack, hosts: Sequence[str] = HOSTS, *, recovered: bool = False) -> None:
+    """Wait until Shardlift has removed all its files from the hosts. It does so after the end of a task.
+
+    `recovered`: the configuration files that a revert, rejection or rollback has set aside may remain.
+    """
+    script = f"({_LEFT}) | sed '\\,^{REPLACED},d'" if recovered else _LEFT
     async with asyncio.timeout(_TIDY_S):
-        while left := "".join([await asyncio.to_thread(rack.run, name, _LEFT) for name in hosts]):
+        while left := "".join([await asyncio.to_thread(rack.run, name, script) for name in hosts]):
             print(left)
             await asyncio.sleep(1)
 
@@ -155,6 +160,17 @@ def logs(books: Books) -> str:
 
 def versions_of(books: Books) -> list[str]:
     return books.call("GET", "/_cat/nodes?h=version").text.split()
+
+
+def node_ids(books: Books) -> dict[str, str]:
+    nodes = books.call("GET", "/_nodes/jvm").raise_for_status().json()["nodes"]
+    return {node["name"]: node_id for node_id, node in nodes.items()}
+
+
+def start_times(books: Books) -> dict[str, int]:
+    """Return when each running node started. Equal results prove that no node was stopped in between."""
+    nodes = books.call("GET", "/_nodes/jvm").raise_for_status().json()["nodes"]
+    return {node["name"]: node["jvm"]["start_time_in_millis"] for node in nodes.values()}
 
 
 def log_in(books: Books, monkeypatch: pytest.MonkeyPatch) -> None:

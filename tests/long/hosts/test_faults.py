@@ -156,7 +156,7 @@ async def test_a_program_may_start_the_engine_at_any_time_but_not_rewrite_its_co
         command(fast_home, "task", "retry", task_id)
         task = await ended(fast_home, server, task_id)
         assert task["status"] == "SUCCESS", task["fail_message"]
-        await nothing_left(rack)
+        await nothing_left(rack, recovered=True)
     finally:
         server.kill()
     assert versions_of(books) == ["3.4.0"] * len(HOSTS)

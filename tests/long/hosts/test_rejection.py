@@ -24,6 +24,7 @@ from tests.hosts.upgrades import (
     add_plugin,
     ended,
     logs,
+    node_ids,
     nothing_left,
     plugins_of,
     shown,
@@ -55,11 +56,6 @@ def elect(books: Books, name: str) -> None:
     books.call("DELETE", f"{_EXCLUSIONS}?wait_for_removal=false").raise_for_status()
 
 
-def node_ids(books: Books) -> dict[str, str]:
-    lines = books.call("GET", "/_cat/nodes?h=name,id&full_id=true").text.splitlines()
-    return dict(line.split() for line in lines)
-
-
 async def reject(books: Books, home: Path, server: Server, points: Path | None = None) -> str:
     """Upgrade a canary, make it the elected master, and reject it. Return its name.
 
@@ -82,7 +78,7 @@ async def reject(books: Books, home: Path, server: Server, points: Path | None =
     assert (task["status"], task["rejected"]) == ("FAILED", True)
     rejection = await ended(home, server, task["fail_message"].split("task ")[1].split()[0])
     assert rejection["status"] == "SUCCESS", f"{rejection['fail_message']}\n{logs(books)}"
-    await nothing_left(rack, books.hosts)
+    await nothing_left(rack, books.hosts, recovered=True)
     return str(canary)
 
 

@@ -42,7 +42,6 @@ dpkg-query -W -f "\\${Status} \\${Version}\\n" ENGINE; rpm -q ENGINE
 find /etc/ENGINE /usr/share/ENGINE ! -path "*/logs/*" -printf "%p %y\\n" | sort
 find /etc/ENGINE /etc/default/ENGINE /etc/sysconfig/ENGINE /usr/lib/systemd/system/ENGINE.service -type f \
     -exec sha256sum {} + | sort' 2>/dev/null"""
-_ONLY_NEWER = "/etc/opensearch/fips_java.security"  # dpkg removes no configuration file, and nothing reads this one
 _INSTALLS_OLD = """sudo timeout 600 sh -c '
 until ls /var/lib/shardlift-kept/*/*.returning && pgrep -x dpkg; do sleep 0.05; done; sleep 0.3' 2>/dev/null"""
 
@@ -86,7 +85,7 @@ class Way:
         assert (shelves.versions(), shelves.documents()) == ({self.books.version}, self._documents)
         assert not any(shelves.call("GET", "/_cluster/settings").values())
         assert self._release() == self._releases
-        asyncio.run(nothing_left(self.books.rack, self.books.hosts))
+        asyncio.run(nothing_left(self.books.rack, self.books.hosts, recovered=True))
         self.assert_no_tree()
         self._snapshot("again")
         shelves.call("DELETE", "/_snapshot/r/again")
@@ -102,8 +101,7 @@ class Way:
 
     def _release(self) -> list[list[str]]:
         script = _RELEASE.replace("ENGINE", self.books.engine)
-        found = (self.books.rack.run(name, script).splitlines() for name in self.books.hosts)
-        return [[line for line in lines if _ONLY_NEWER not in line] for lines in found]
+        return [self.books.rack.run(name, script).splitlines() for name in self.books.hosts]
 
     def _snapshot(self, name: str) -> None:
         made = self.shelves.call("PUT", f"/_snapshot/r/{name}?wait_for_completion=true", {"indices": "shelf-*"})
@@ -174,7 +172,7 @@ def test_one_node_of_opensearch_from_rpm_rolls_back_and_then_stays(small_books: 
         way.shelves.change()
         newer = way.shelves.documents()
         way.watch("task", "finalize", "books")
-        asyncio.run(nothing_left(books.rack, books.hosts))
+        asyncio.run(nothing_left(books.rack, books.hosts, recovered=True))
         way.assert_no_tree()
         assert "has freed them" in way.watch(*ROLLBACK, code=3)
         assert (way.shelves.versions(), way.shelves.documents()) == ({"3.4.0"}, newer)

@@ -45,7 +45,7 @@ async def test_elasticsearch_is_upgraded_by_dnf_and_apt(
 
 
 async def test_a_cluster_is_upgraded_by_archive(rack: Rack, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its nodes have a plugin that the new archive lacks."""
+    """From a .tar.gz, with default options. The nodes have a plugin that the new archive lacks."""
     books = open_archive_books(rack)
     files = f"archives/{TARGET_ARCHIVE}", f"archives/{ELASTICSEARCH_PLUGIN}-{TARGET}.zip"
     await upgraded(books, f"elasticsearch:{TARGET}", fast_home, monkeypatch, files=files)

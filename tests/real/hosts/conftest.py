@@ -1,20 +1,37 @@
-"""The cluster for the one test here. Its whole time counts, so it makes only what this test needs."""
+"""Fixtures for the host tests in CI. CI starts with an empty cache, so they build only what these tests need."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from tests.hosts.books import Books, create, install
+from tests.hosts.books import HOSTS, INSTALL, Books, create, install
 from tests.hosts.fixtures import running_rack
+from tests.hosts.rack import Rack
+
+CreateCluster = Callable[..., Books]
+
+_MINIMAL_HOST = "sudo rm /usr/bin/python3* /usr/bin/dnf* /usr/bin/rpm* /usr/bin/cpio"  # the agent must not need them
+
+
+@pytest.fixture(scope="session")
+def rack() -> Iterator[Rack]:
+    with running_rack(full=False) as running:
+        yield running
 
 
 @pytest.fixture
-def books(tmp_path: Path) -> Iterator[Books]:
-    """The secured cluster `books` on three new hosts. Nobody saves their disks, because no other test starts there."""
-    with running_rack(full=False) as rack:
-        made = Books(rack, tmp_path)
-        create(made, install)
-        yield made
+def create_cluster(rack: Rack, tmp_path: Path) -> CreateCluster:
+    """Creates a secured OpenSearch cluster from debs on new hosts. `prepare` is a script that runs before apt."""
+
+    def create_on(count: int, settings: Mapping[str, object] | None = None, prepare: str = "") -> Books:
+        books = Books(rack, tmp_path, hosts=HOSTS[:count])
+        books.boot(saved=False)
+        script = f"set -e\n{_MINIMAL_HOST}\n{prepare}\n{INSTALL}"
+        create(books, partial(install, more={**books.discovery, **(settings or {})}, script=script))
+        return books
+
+    return create_on

@@ -13,6 +13,7 @@ from tests.hosts import shop
 from tests.hosts.books import HOSTS, Books
 from tests.hosts.packages import OPENSEARCH_PLUGIN
 from tests.hosts.upgrades import add_plugin, adopt, log_in, plugins_of, upgraded
+from tests.real.hosts.conftest import CreateCluster
 
 
 def compare_first(books: Books, home: Path, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -33,12 +34,13 @@ def compare_first(books: Books, home: Path, folder: Path, monkeypatch: pytest.Mo
 
 
 async def test_a_cluster_is_compared_and_upgraded_by_apt(
-    books: Books, fast_home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    create_cluster: CreateCluster, fast_home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One host holds its package, one has no source, and all have a plugin of their own.
 
-    The tests in tests/long/hosts also rehearse the upgrade, which starts each node once more.
+    `test_recovery.py` covers the rehearsal, which would start each node once more.
     """
+    books = await asyncio.to_thread(create_cluster, len(HOSTS))
     rack = books.rack
     rack.run("h2", "sudo apt-mark hold opensearch")
     rack.run("h3", "sudo rm /etc/apt/sources.list.d/local.list && sudo apt-get update")

@@ -1,0 +1,85 @@
+"""Host problems that would keep a node down are reported while it is still running. Uses the fake engine."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.hosts.books import VERSION, Books
+from tests.hosts.fake_cluster import TARGET, create_fake_cluster
+from tests.hosts.operators import operating
+from tests.hosts.package_lock import holding_lock
+from tests.hosts.rack import Rack
+from tests.hosts.upgrades import start_times, versions_of
+
+_UPGRADE = ("upgrade", "books", "--to", TARGET, "--downtime", "--no-rehearse", "--watch")
+_ROLLBACK = ("task", "rollback", "books", "--yes", "--no-rehearse", "--watch")
+_REJECT = ("task", "reject", "books", "--watch")
+_RETRY = ("task", "retry", "books", "--watch")
+_LOCKED = "another package manager is running: hold-lock"
+_MOUNT = "/var/lib/opensearch/nodes/0/mounted"
+
+
+@pytest.mark.parametrize("kind", ["deb", "rpm"])
+def test_a_package_lock_blocks_upgrade_and_rollback(
+    kind: str, rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    books = create_fake_cluster(rack, tmp_path, kind, 1)
+    with operating(books, fast_home, monkeypatch) as operator:
+        for command, code, again, version in ((_UPGRADE, 1, _RETRY, TARGET), (_ROLLBACK, 3, _ROLLBACK, VERSION)):
+            started = start_times(books)
+            with holding_lock(rack, "h1", kind):
+                assert _LOCKED in operator.run(*command, code=code)
+            assert start_times(books) == started
+            operator.run(*again)
+            assert versions_of(books) == [version]
+
+
+def mount_inside_data(books: Books, host: str) -> None:
+    """A bind mount from the same file system, so that its device number does not reveal it."""
+    books.rack.run(
+        host,
+        f"sudo install -d -o opensearch /srv/foreign {_MOUNT} && sudo -u opensearch touch /srv/foreign/file && "
+        f"sudo mount --bind /srv/foreign {_MOUNT}",
+    )
+
+
+def unmount(books: Books, host: str) -> None:
+    books.rack.run(host, f"sudo test -e {_MOUNT}/file && sudo umount {_MOUNT} && sudo rmdir {_MOUNT}")
+
+
+def test_a_mount_inside_the_data_blocks_upgrade_and_rollback(
+    rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    books = create_fake_cluster(rack, tmp_path, count=1)
+    books.call("PUT", "/books", {}).raise_for_status()  # in no snapshot, so the upgrade needs rollback data
+    with operating(books, fast_home, monkeypatch) as operator:
+        for command, version in ((_UPGRADE, TARGET), (_ROLLBACK, VERSION)):
+            started = start_times(books)
+            mount_inside_data(books, "h1")
+            assert _MOUNT in operator.run(*command, code=3)
+            assert start_times(books) == started
+            unmount(books, "h1")
+            operator.run(*command)
+            assert versions_of(books) == [version]
+
+
+def test_a_mount_inside_the_data_or_a_package_lock_blocks_a_rejection(
+    rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    books = create_fake_cluster(rack, tmp_path)
+    with operating(books, fast_home, monkeypatch) as operator:
+        canary = operator.upgrade_canary(TARGET, "--no-rehearse")
+        started = start_times(books)
+        mount_inside_data(books, canary)
+        assert _MOUNT in operator.run(*_REJECT, code=3)
+        assert start_times(books) == started
+        unmount(books, canary)
+
+        with holding_lock(rack, canary, "deb"):
+            assert _LOCKED in operator.run(*_REJECT, code=3)
+        assert start_times(books) == started
+
+        operator.run(*_REJECT)
+    assert versions_of(books) == [VERSION] * 3

@@ -1,0 +1,120 @@
+"""Each recovery path restores each installation type, and changes nothing else on an untidy host.
+
+The hosts, package managers and systemd are real. The engine is `tests/hosts/fake_engine.py`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from tests.hosts.books import VERSION, Books
+from tests.hosts.fake_cluster import KINDS, TARGET, add_fake_images, add_service_setting, break_version
+from tests.hosts.file_system import Files, list_differences, record_files
+from tests.hosts.operators import operating
+from tests.hosts.rack import Rack
+from tests.hosts.untidy import CONFIG, DATA, RENEW, RENEWED, create_untidy_cluster
+from tests.hosts.upgrades import REPLACED, node_ids, nothing_left, versions_of
+
+pytestmark = pytest.mark.parametrize("kind", KINDS)
+
+# The allowed differences, besides logs and package manager state. Each test checks the node's data separately.
+_ALLOWED = (f"{DATA}/nodes/0/*", f"{REPLACED}*")
+_SETTINGS = f"{CONFIG}/opensearch.yml"
+_NEW_OPTION = "-Dneeds.version=3"
+
+
+def record_hosts(books: Books) -> dict[str, Files]:
+    return {host: record_files(books.rack, host) for host in books.hosts}
+
+
+def use_new_version(books: Books, host: str) -> None:
+    """Renew the certificate and word lists, which must stay, and add a JVM option, which must be set aside."""
+    books.rack.run(host, f"sudo {RENEW} && echo {_NEW_OPTION} | sudo tee -a {CONFIG}/jvm.options")
+
+
+def assert_option_set_aside(books: Books, host: str) -> None:
+    assert "jvm.options" in books.rack.run(host, f"sudo grep -rlFe {_NEW_OPTION} {REPLACED}")
+
+
+def assert_recovered(books: Books, before: dict[str, Files], recovered: str, *allowed: str) -> None:
+    """The old version is serving, and all hosts are as before, except for the renewed files on the recovered one."""
+    assert versions_of(books) == [VERSION] * len(books.hosts)
+    assert books.call("GET", "/_cluster/health").json()["status"] == "green"
+    assert not any(books.call("GET", "/_cluster/settings").json().values())
+    asyncio.run(nothing_left(books.rack, books.hosts, recovered=True))
+    for host, after in record_hosts(books).items():
+        old = before[host]
+        if host == recovered:
+            renewed = {path.replace(RENEWED, CONFIG): facts for path, facts in old.items() if path.startswith(RENEWED)}
+            differences = list_differences(old | renewed, after, (*_ALLOWED, *allowed))
+        else:
+            differences = list_differences(old, after, _ALLOWED)
+        assert not differences, "\n".join((host, *differences))
+
+
+def test_revert_keeps_the_data(
+    kind: str, rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    books = create_untidy_cluster(rack, tmp_path, kind, 3)
+    break_version(books, TARGET)
+    # The revert is automatic, so the renewal has to happen while the new version is starting.
+    jar = f"{'/opt' if kind == 'archive' else '/usr/share'}/opensearch/lib/opensearch-{TARGET}.jar"
+    add_service_setting(books, f"ExecStartPre=+/bin/sh -c 'test ! -e {jar} || {RENEW}'")
+    before, ids = record_hosts(books), node_ids(books)
+    with operating(books, fast_home, monkeypatch) as operator:
+        add_fake_images(fast_home)
+        output = operator.run("upgrade", "books", "--to", TARGET, "--no-rehearse", "--watch", code=1)
+        assert "injected startup failure" in output
+        assert versions_of(books) == [VERSION] * 3
+        (failed,) = operator.wait_for(lambda task: task["status"] == "FAILED")["current_nodes"]
+        operator.run("task", "abort", "books")
+        assert_recovered(books, before, failed)
+    assert node_ids(books) == ids
+
+
+def test_rejection_empties_the_data(
+    kind: str, rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    books = create_untidy_cluster(rack, tmp_path, kind, 3)
+    before, ids = record_hosts(books), node_ids(books)
+    show_settings = f"sudo cat {_SETTINGS}"
+    settings = {host: rack.run(host, show_settings).splitlines() for host in books.hosts}
+    with operating(books, fast_home, monkeypatch) as operator:
+        add_fake_images(fast_home)
+        canary = operator.upgrade_canary(TARGET, "--no-rehearse")
+        assert sorted(versions_of(books)) == [VERSION, VERSION, TARGET]
+        use_new_version(books, canary)
+        operator.run("task", "reject", "books", "--watch")
+        assert_recovered(books, before, canary, _SETTINGS)
+    assert_option_set_aside(books, canary)
+    assert [host for host, node_id in node_ids(books).items() if node_id != ids[host]] == [canary]
+    # An empty node must not bootstrap a new cluster. The edited file replaces the symlink, whose target is unchanged.
+    expected = [line for line in settings[canary] if not line.startswith("cluster.initial_")]
+    assert rack.run(canary, show_settings).splitlines() == expected
+    assert rack.run(canary, f"sudo stat -c '%U:%G %a' {_SETTINGS}").strip() == "opensearch:opensearch 640"
+
+
+def test_rollback_restores_the_data(
+    kind: str, rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    books = create_untidy_cluster(rack, tmp_path, kind, 1)
+    find_segments = f"sudo find '{DATA}/nodes' -name '*.cfs'"
+    before, ids = record_hosts(books), node_ids(books)
+    segments = rack.run("h1", f"{find_segments} -exec md5sum {{}} +")
+    assert segments
+    with operating(books, fast_home, monkeypatch) as operator:
+        add_fake_images(fast_home)
+        operator.run("upgrade", "books", "--to", TARGET, "--downtime", "--watch")
+        assert versions_of(books) == [TARGET]
+        use_new_version(books, "h1")
+        rack.run("h1", f"{find_segments} -delete")  # as a merge does
+        books.call("PUT", "/newer", {}).raise_for_status()
+        operator.run("task", "rollback", "books", "--yes", "--watch")
+        assert_recovered(books, before, "h1")
+    assert_option_set_aside(books, "h1")
+    assert node_ids(books) == ids
+    assert rack.run("h1", f"{find_segments} -exec md5sum {{}} +") == segments
+    assert [books.call("HEAD", index).status_code for index in ("/books", "/newer")] == [200, 404]
