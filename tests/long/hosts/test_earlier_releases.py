@@ -1,0 +1,229 @@
+"""Updating Shardlift strands no node: it finishes the work of earlier releases, and uses their installed agents.
+
+The earlier releases and the hosts are real. The engine is fake.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gzip
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from shardlift.model import SubStep
+from tests.engine.server import Server
+from tests.hosts.books import VERSION, Books
+from tests.hosts.earlier_releases import COMMITS, EarlierRelease
+from tests.hosts.fake_cluster import KINDS, TARGET, break_version, create_fake_cluster
+from tests.hosts.foreign_files import ADD_FOREIGN_FILES, DATA, MOUNT_REPOSITORY, list_foreign_files
+from tests.hosts.installed_agent import INJECTED, InstalledAgent
+from tests.hosts.operators import Operator
+from tests.hosts.packages import archive_name, fakes
+from tests.hosts.rack import Rack
+from tests.hosts.upgrades import log_in, nothing_left, versions_of
+from tests.support.quick_start import command
+
+pytestmark = pytest.mark.needs("git")
+
+_UPGRADE = ("upgrade", "books", "--to", f"opensearch:{TARGET}")
+_DOWNTIME = (*_UPGRADE, "--downtime", "--watch")
+_ROLLBACK = ("task", "rollback", "books", "--yes", "--watch")
+_REJECT = ("task", "reject", "books", "--watch")
+_RETRY = ("task", "retry", "books", "--watch")
+_UNSAFE = {"empty", "discard"}
+_UPDATE = "shardlift host agent"
+
+
+class Site:
+    """A cluster that an earlier release has adopted. Sudo allows only that release's agent."""
+
+    def __init__(self, books: Books, earlier: EarlierRelease, cleanup: ExitStack) -> None:
+        self.books, self.earlier, self._cleanup = books, earlier, cleanup
+        self.agent = InstalledAgent(books)
+        self.create_index("books")
+        self.agent.install(earlier.run("host", "agent"))
+        earlier.run(*self.agent.adoption)
+        self._foreign = {host: list_foreign_files(books, host) for host in books.hosts}
+
+    def create_index(self, name: str) -> None:
+        settings = {"number_of_replicas": min(1, len(self.books.hosts) - 1)}
+        self.books.call("PUT", f"/{name}", {"settings": settings}).raise_for_status()
+
+    def leave_canary(self) -> str:
+        """Upgrade a canary with the earlier release, and return its name."""
+        self.earlier.run_until("shardlift task approve", *_UPGRADE, "--no-rehearse", "--watch")
+        (canary,) = (host for host in self.books.hosts if TARGET in self.books.call("GET", "/", host=host).text)
+        return canary
+
+    def update_shardlift(self, *, agent: bool) -> Operator:
+        """Remove injected faults, and start the current server on the state directory."""
+        for host in self.books.hosts:
+            self.agent.reset(host)
+        if agent:
+            self.update_agent()
+        server = Server(self.earlier.home)
+        server.start()
+        self._cleanup.callback(server.kill)
+        return Operator(self.books, self.earlier.home)
+
+    def update_agent(self) -> None:
+        assert not self.agent.list_verbs() & _UNSAFE
+        self.agent.install(command(self.earlier.home, "host", "agent"))
+
+    def list_pids(self) -> list[int]:
+        """Return the engine's process id on each host, or 0 if it is stopped."""
+        show = "systemctl show --value -p MainPID opensearch"
+        return [int(self.books.rack.run(host, show)) for host in self.books.hosts]
+
+    def assert_finished(self, version: str) -> None:
+        books = self.books
+        asyncio.run(nothing_left(books.rack, books.hosts))
+        assert versions_of(books) == [version] * len(books.hosts)
+        assert books.call("GET", "/_cluster/health").json()["status"] == "green"
+        assert books.call("HEAD", "/books").is_success
+        assert not any(books.call("GET", "/_cluster/settings").json().values())
+        for host in books.hosts:
+            assert list_foreign_files(books, host) == self._foreign[host]
+            assert not books.rack.run(host, f"sudo find {DATA} -name '.old-*' -o -name 'shardlift*'")
+
+
+CreateSite = Callable[..., Site]
+
+
+@pytest.fixture
+def create_site(rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[CreateSite]:
+    def create(commit: str = "1f3a1b29", kind: str = "deb", count: int = 3) -> Site:
+        books = create_fake_cluster(rack, tmp_path, kind, count, prepare=ADD_FOREIGN_FILES + MOUNT_REPOSITORY)
+        log_in(books, monkeypatch)
+        monkeypatch.setenv("SHARDLIFT_CLUSTER_LEASE_S", "60")  # a busy machine stops processes for seconds
+        return Site(books, EarlierRelease(commit, fast_home), cleanup)
+
+    with ExitStack() as cleanup:
+        yield create
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_rollback_data_is_restored(create_site: CreateSite, kind: str, tmp_path: Path) -> None:
+    site = create_site(kind=kind, count=1)
+    if kind == "archive":  # that release can install only an uncompressed one
+        archive = fakes() / archive_name("opensearch", TARGET)
+        (tmp_path / archive.stem).write_bytes(gzip.decompress(archive.read_bytes()))
+        site.earlier.run("image", "add", str(tmp_path / archive.stem))
+    site.earlier.run(*_DOWNTIME)
+    site.create_index("newer")
+    site.update_shardlift(agent=True).run(*_ROLLBACK)
+    site.assert_finished(VERSION)
+    assert site.books.call("HEAD", "/newer").status_code == 404
+
+
+def test_rollback_data_is_finalized(create_site: CreateSite) -> None:
+    site = create_site(count=1)
+    site.earlier.run(*_DOWNTIME)
+    site.update_shardlift(agent=True).run("task", "finalize", "books")
+    site.assert_finished(TARGET)
+
+
+@pytest.mark.parametrize("agent", ["updated", "earlier"])
+def test_a_rollback_that_failed_while_restoring_the_package_is_retried(create_site: CreateSite, agent: str) -> None:
+    site = create_site(count=2)
+    site.earlier.run(*_DOWNTIME)
+    site.create_index("newer")
+    site.books.rack.run("h2", "echo pre-invoke=false | sudo tee /etc/dpkg/dpkg.cfg.d/broken")
+    site.earlier.run(*_ROLLBACK, code=1)
+    assert site.list_pids() == [0, 0]
+    site.books.rack.run("h2", "sudo rm /etc/dpkg/dpkg.cfg.d/broken")
+    site.update_shardlift(agent=agent == "updated").run(*_RETRY)
+    site.assert_finished(VERSION)
+    assert site.books.call("HEAD", "/newer").status_code == 404
+
+
+def test_a_waiting_canary_is_approved(create_site: CreateSite) -> None:
+    site = create_site()
+    site.leave_canary()
+    operator = site.update_shardlift(agent=True)
+    operator.run("task", "approve", "books")
+    operator.run("task", "watch", "books")
+    site.assert_finished(TARGET)
+
+
+@pytest.mark.parametrize("commit", COMMITS)
+def test_a_waiting_canary_is_rejected_only_after_the_agent_update(create_site: CreateSite, commit: str) -> None:
+    site = create_site(commit)
+    site.leave_canary()
+    operator, pids = site.update_shardlift(agent=False), site.list_pids()
+    assert _UPDATE in operator.run(*_REJECT, code=3)
+    assert site.list_pids() == pids
+    site.update_agent()
+    operator.run(*_REJECT)
+    site.assert_finished(VERSION)
+
+
+@pytest.mark.parametrize("call", [f"install:{VERSION}", "discard"])
+def test_a_half_done_rejection_moves_foreign_files_back(create_site: CreateSite, call: str) -> None:
+    """The canary is stopped if `install` failed, and is already running the old version if `discard` failed."""
+    site = create_site()
+    canary = site.leave_canary()
+    site.agent.inject(canary, call)
+    assert INJECTED in " ".join(site.earlier.run(*_REJECT, code=1).split())
+    assert site.books.rack.run(canary, f"sudo find {DATA} -path '*/.old-*/backups/nfs/index-0'")
+    operator = site.update_shardlift(agent=False)
+    assert _UPDATE in operator.run(*_RETRY, code=1)
+    site.update_agent()
+    operator.run(*_RETRY)
+    site.assert_finished(VERSION)
+
+
+@pytest.mark.parametrize("commit", COMMITS)
+def test_an_earlier_agent_restarts_reverts_and_upgrades(create_site: CreateSite, commit: str) -> None:
+    site = create_site(commit)
+    operator, pids = site.update_shardlift(agent=False), site.list_pids()
+    operator.run("restart", "books", "--watch")
+    assert all(new not in (0, old) for old, new in zip(pids, site.list_pids(), strict=True))
+    break_version(site.books, TARGET)
+    operator.run(*_UPGRADE, "--no-canary", "--watch", code=1)
+    assert versions_of(site.books) == [VERSION] * 3
+    break_version(site.books, "")
+    operator.run(*_RETRY)
+    site.assert_finished(TARGET)
+    assert not site.agent.list_verbs() & _UNSAFE
+
+
+@pytest.mark.parametrize("commit", COMMITS)
+def test_an_earlier_agent_finishes_a_task_whose_node_is_stopped(create_site: CreateSite, commit: str) -> None:
+    site = create_site(commit)
+    site.earlier.run(*_UPGRADE, "--no-canary", "--no-rehearse")
+    site.earlier.crash_after(SubStep.NODE_SHUTDOWN)
+    assert site.list_pids().count(0) == 1
+    site.update_shardlift(agent=False).run("task", "watch", "books")
+    site.assert_finished(TARGET)
+    assert not site.agent.list_verbs() & _UNSAFE
+
+
+def test_an_earlier_agent_upgrades_with_downtime_rolls_back_and_finalizes(create_site: CreateSite) -> None:
+    site = create_site(count=1)
+    operator = site.update_shardlift(agent=False)
+    operator.run(*_DOWNTIME)
+    operator.run(*_ROLLBACK)
+    site.assert_finished(VERSION)
+    operator.run(*_DOWNTIME)
+    operator.run("task", "finalize", "books")
+    site.assert_finished(TARGET)
+    assert not site.agent.list_verbs() & _UNSAFE
+
+
+@pytest.mark.parametrize("commit", COMMITS)
+def test_a_node_is_emptied_only_after_the_agent_update(create_site: CreateSite, commit: str) -> None:
+    site = create_site(commit)
+    operator, pids = site.update_shardlift(agent=False), site.list_pids()
+    replace = ("replace", "books", "h2", "--watch")
+    assert _UPDATE in operator.run(*replace, code=3)
+    assert _UPDATE in operator.run(*_UPGRADE, "--strategy", "drain", "--no-canary", "--watch", code=3)
+    if commit == "3e474f9c":  # it cannot save rollback data
+        assert _UPDATE in operator.run(*_DOWNTIME, code=3)
+    assert site.list_pids() == pids
+    site.update_agent()
+    operator.run(*replace)
+    site.assert_finished(VERSION)
