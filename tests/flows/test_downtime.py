@@ -66,6 +66,14 @@ async def test_one_node_is_upgraded_although_its_replicas_have_no_place(fast_hom
         assert task.steps[SubStep.CLUSTER_REJOIN].evidence["status"] == "yellow"
 
 
+async def test_an_upgrade_that_relies_on_a_snapshot_warns_that_it_has_no_rollback(lab: Lab) -> None:
+    await lab.service.snapshots.create(lab.cluster, "before")
+    await lab.clock.sleep(600)
+    lab.world.nodes[DATA].keep_problem = "a file system is mounted at /data/nodes"
+    (warning,) = (await submit(lab)).warnings
+    assert "mounted at /data/nodes" in warning
+
+
 async def test_a_worker_of_an_earlier_release_finds_no_batches_to_roll(lab: Lab) -> None:
     plan = (await submit(lab)).plan
     assert "batches" not in plan_to_json(plan)

@@ -180,7 +180,7 @@ async def test_each_refusal_has_its_reason_and_changes_nothing(lab: Lab, monkeyp
     canary, other = (lab.world.nodes[name] for name in task.total[:2])
     with monkeypatch.context() as patch:
         patch.setattr(lab.service.backend.hosts(lab.cluster), "prepare", gone)
-        await refused(f"{OLD.reference} cannot be had: no source has it")
+        await refused(f"its host cannot restore {OLD.reference}: no source has it")
     other.version = NEW.version
     await refused(f"3.4.0 also runs on {other.name}")
     other.version = OLD.version

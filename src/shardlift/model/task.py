@@ -225,7 +225,7 @@ class Task:
                 "Shardlift cannot verify that before it stops the node."
             )
             return *self.plan.warnings, script
-        return self.plan.warnings if undecided or self.plan.undoes else ()
+        return self.plan.warnings if undecided or self.plan.undoes or self.plan.downtime else ()
 
     @property
     def may_go_on(self) -> bool:

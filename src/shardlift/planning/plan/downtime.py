@@ -6,6 +6,7 @@ from shardlift.model import Forecast, NodeForecast, NodePlan, Plan, Strategy
 from shardlift.planning.estimates.downtime import downtime_s
 from shardlift.planning.plan.batches import order_nodes
 from shardlift.planning.rules.rule_input import RuleInput
+from shardlift.text.printed import named
 
 
 def downtime_plan(rule_input: RuleInput) -> Plan:
@@ -24,6 +25,10 @@ def downtime_plan(rule_input: RuleInput) -> Plan:
         downtime=True,
         downtime_s=downtime_s(rule_input.node_s),
         keeps=rule_input.cluster.nodes[0].image_id if rule_input.keeps else None,
+        warnings=tuple(
+            f"This upgrade cannot be rolled back, because {named(name)} cannot store rollback data: {problem}."
+            for name, problem in (rule_input.keep_problems or {}).items()
+        ),
     )
 
 
