@@ -216,7 +216,7 @@ class Task:
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """Return the risks of this rollback or rejection, or of rejecting this upgrade's canary."""
+        """Return the risks of this full-cluster restart or rejection, or of rejecting this upgrade's canary."""
         running = self.status is TaskStatus.RUNNING
         undecided = running and self.kind is TaskKind.UPGRADING and self.policy.canary and not self.approved
         if self.policy.host_command and (undecided or (running and self.kind is TaskKind.REJECTING)):

@@ -696,7 +696,7 @@ class TaskHead(Document):
     paused: bool = Field(description="Whether it pauses before the next node")
     at_rest: bool = Field(description="Whether it is idle between two nodes")
     approved: bool = Field(description="Whether its canary may take shards")
-    warnings: list[Text] = Field(default=[], description="Risks of a rollback, or of rejecting the canary")
+    warnings: list[Text] = Field(default=[], description="Risks that concern a rollback or a rejection")
     rejected: bool = Field(description="Whether an operator has rejected its canary")
     waiting_for: str | None = Field(description="Why it waits between two nodes, and what to do; null for no reason")
     hold_until: Moment | None = Field(description="ISO 8601, UTC; when its maintenance window opens; null for none")
