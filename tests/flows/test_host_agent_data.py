@@ -125,3 +125,12 @@ def test_a_neighbour_that_an_earlier_release_emptied_gets_its_data_back(host):
     add_node(host, "data disk/es")
     assert empty(host) == ""
     assert files(host) == neighbour
+
+
+def test_a_node_that_was_started_after_it_had_been_emptied_is_emptied_again(host):
+    for _ in range(3):
+        add_node(host, "data")
+        assert host.run(f"{UNIT} exec 8<$HOST/data/nodes/0/node.lock; confirm_data_paths </dev/null") == ""
+        assert host.run(f"{UNIT} empty") == ""
+        assert not (host.folder / "data/nodes").exists()
+    assert host.run(f"{UNIT} discard; ls -A $HOST/data") == ""

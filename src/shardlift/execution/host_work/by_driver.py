@@ -156,6 +156,7 @@ class ByDriver:
         )
 
     async def finish(self, ctx: StepContext) -> None:
+        await confirm_data_paths(ctx)  # an outdated agent may have moved foreign files aside, and cannot return them
         await ctx.driver.discard(ctx.node, key=ctx.task_id)
 
 

@@ -90,6 +90,8 @@ confirm_data_paths() { # standard input has the node id, if Shardlift knows it
     fi
     check_data_paths "$found"
     store_data_paths "$found"
+    # The node was started after it had been emptied, perhaps with the version that it is leaving.
+    test ! -e "$task/$unit/emptied" || ! open_data_paths >/dev/null || : >"$task/$unit/restarted"
 }
 
 # Agents before protocol 3 moved everything in a directory to .old-KEY, and could take a parent directory, a path cut
@@ -106,34 +108,40 @@ move_back_foreign() { move_back_entries "$1/.old-$key" "$1" "$DATA_ENTRIES"; } #
 is_listed() { printf '%s\n' "$2" | grep -qxF -- "$1"; } # LINE LIST
 
 empty_data_path() { # DIRECTORY
-    local data="$1"
+    local data="$1" aside=".old-$key"
     move_back_foreign "$data"
-    test ! -e "$task/$unit/emptied" || as_engine test ! -d "$data/.old-$key" || return 0
+    if test -e "$task/$unit/emptied" && as_engine test -d "$data/$aside"; then
+        test -e "$task/$unit/restarted" || return 0
+        aside=$aside-again
+        ! has_data_entries "$data/$aside" || delete_data_entries "$data/$aside"
+    fi
     need_unlocked
-    move_data_entries "$data" ".old-$key"
+    move_data_entries "$data" "$aside"
 }
 
 empty() {
     local found
     describe_folders
     need_backup
-    test -e "$task/$unit/emptied" || need_stopped
+    need_stopped
     found=$(stored_data_paths) || fail "the data paths of $unit are unknown" "start the node, then retry"
     for_each_path "$found" require_movable
     for_each_path "$found" empty_data_path
     : >"$task/$unit/emptied"
+    rm -f "$task/$unit/restarted"
 }
 
 discard_old_data() { # DIRECTORY PROVEN
     if is_listed "$1" "$2"; then
         move_back_foreign "$1"
+        ! has_data_entries "$1/.old-$key-again" || delete_data_entries "$1/.old-$key-again"
         delete_data_entries "$1/.old-$key"
     elif test -n "$2"; then # it belongs to another node
         move_back_entries "$1/.old-$key" "$1" ''
     else
         move_back_foreign "$1"
     fi
-    as_engine rmdir -- "$1/.old-$key" 2>/dev/null
+    as_engine rmdir -- "$1/.old-$key-again" "$1/.old-$key" 2>/dev/null
     return 0
 }
 
