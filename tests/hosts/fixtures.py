@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.hosts.books import HOSTS, Books, open_books
+from tests.hosts.earlier_releases import install_earlier_releases
 from tests.hosts.fake_cluster import create_fake_cluster
 from tests.hosts.packages import fakes, prepare_all
 from tests.hosts.rack import Rack, own_rack, temporary_rack
@@ -29,6 +30,7 @@ def running_rack(*, full: bool = True) -> Iterator[Rack]:
     if full:
         prepare_all()
         patch_release()
+        install_earlier_releases()
     own = own_rack()
     if own.is_running:
         with own.network():
