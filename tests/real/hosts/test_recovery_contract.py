@@ -81,6 +81,8 @@ def test_rejection_empties_the_data(
     books = create_untidy_cluster(rack, tmp_path, kind, 3)
     before, ids = record_hosts(books), node_ids(books)
     show_settings = f"sudo cat {_SETTINGS}"
+    show_permissions = f"sudo stat -L -c '%U:%G %a' {_SETTINGS}"
+    permissions = rack.run("h1", show_permissions)
     settings = {host: rack.run(host, show_settings).splitlines() for host in books.hosts}
     with operating(books, fast_home, monkeypatch) as operator:
         add_fake_images(fast_home)
@@ -94,7 +96,7 @@ def test_rejection_empties_the_data(
     # An empty node must not bootstrap a new cluster. The edited file replaces the symlink, whose target is unchanged.
     expected = [line for line in settings[canary] if not line.startswith("cluster.initial_")]
     assert rack.run(canary, show_settings).splitlines() == expected
-    assert rack.run(canary, f"sudo stat -c '%U:%G %a' {_SETTINGS}").strip() == "opensearch:opensearch 640"
+    assert rack.run(canary, show_permissions) == permissions
 
 
 def test_rollback_restores_the_data(

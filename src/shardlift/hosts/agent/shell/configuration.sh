@@ -21,10 +21,10 @@ is_unchanged() { # an installation has failed before it could replace the old ve
     test ! -e "$task/$unit/incomplete" && test "$(cat "$task/$unit/version") $(package_state)" = "$(installed_version) installed"
 }
 
-# Give the new file owner and mode of the old one.
-ALIKE='if test -e "$2" && test ! -L "$2"; then
+# Give the new file owner and mode of the old one, or of its target if it is a link.
+ALIKE='if test -e "$2"; then
     chown --reference="$2" ".$2.new" 2>/dev/null || chgrp --reference="$2" ".$2.new" 2>/dev/null
-    chmod --reference="$2" ".$2.new"
+    chmod --reference="$2" ".$2.new" && chmod a-s ".$2.new"
 else
     chgrp --reference=. ".$2.new" && chmod 640 ".$2.new"
 fi'
