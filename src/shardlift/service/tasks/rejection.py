@@ -37,7 +37,9 @@ class Rejection:
                 driver = able(self._backend.hosts(cluster), Driver, "work")
                 await driver.prepare_return(cluster.node(canary.name), old, upgrade=task.id)
             except DriverError as error:
-                raise _refused(canary, f"its host cannot restore {old.reference}: {error.message}", error.remedy) from None
+                raise _refused(
+                    canary, f"its host cannot restore {old.reference}: {error.message}", error.remedy
+                ) from None
         if not await request_rejection(self._store.database, task.id):
             now = await self._store.task(task.id)
             if not _is_rejected(now):
