@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, closing, suppress
+from http.client import HTTPResponse
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -202,7 +203,9 @@ def test_a_connection_sends_each_part_of_an_answer_at_once() -> None:
 def test_a_client_may_pause_between_two_requests_on_one_connection(pages: Pages) -> None:
     """uvicorn alone closes an idle connection after 5 seconds. Of clients that poll every 5 seconds, many then fail."""
     with served(pages.app) as url, closing(connect(url, GET)) as connection:
-        assert connection.recv(1 << 16).startswith(b"HTTP/1.1 200")
+        response = HTTPResponse(connection)
+        response.begin()
+        assert (response.status, response.read()) == (200, b'"here"')  # the body can arrive in its own packet
         time.sleep(5.5)
         connection.sendall(GET)
         assert connection.recv(1 << 16).startswith(b"HTTP/1.1 200")

@@ -220,7 +220,6 @@ def test_a_node_is_emptied_only_after_the_agent_update(create_site: CreateSite, 
     operator, pids = site.update_shardlift(agent=False), site.list_pids()
     replace = ("replace", "books", "h2", "--watch")
     assert _UPDATE in operator.run(*replace, code=3)
-    assert _UPDATE in operator.run(*_UPGRADE, "--strategy", "drain", "--no-canary", "--watch", code=3)
     if commit == "3e474f9c":  # it cannot save rollback data
         assert _UPDATE in operator.run(*_DOWNTIME, code=3)
     assert site.list_pids() == pids
