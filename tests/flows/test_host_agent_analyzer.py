@@ -63,13 +63,13 @@ def java(host: AgentShell, main_class: str) -> Iterator[int]:
 def test_only_an_engine_prevents_a_reboot_or_an_installation(host: AgentShell, main_class: str, counts: bool) -> None:
     with java(host, main_class) as pid:
         assert (str(pid) in host.run("running_engines | cut -d ' ' -f 1").split()) is counts
-        assert ("another engine still runs" in host.run(f"{HERE} install_package")) is counts
+        assert ("another engine still runs" in host.run(f"{HERE} start_installation")) is counts
 
 
 @pytest.mark.parametrize("end", ["finish", "start"], ids=["upgrade", "rollback"])
 def test_it_pauses_while_its_programs_are_replaced(host: AgentShell, end: str) -> None:
     analyzes = host.write("analyzes", "")
-    host.run(f"{HERE} switch_archive() {{ :; }}; install_now")
+    host.run(f"{HERE} archive_preflight() {{ :; }}; archive_install() {{ :; }}; run_installation")
     assert not analyzes.exists()
     host.run(f"{HERE} {end}")
     assert analyzes.exists()

@@ -270,7 +270,7 @@ class HostAgent(MoveAgent):
         if not known:
             selected.command, selected.protocol = await self._select_agent()
         ended = await self._run_selected(words, stdin, timeout_s)
-        if ended.code and known and CAUSE not in ended.stderr:
+        if ended.code and known and not _is_agent_error(ended):
             selected.command, selected.protocol = await self._select_agent()
             ended = await self._run_selected(words, stdin, timeout_s)
         return ended
@@ -303,7 +303,7 @@ class HostAgent(MoveAgent):
         except HostUnreachableError:
             raise
         except DriverError:  # sudo allows only the installed agent, or nothing
-            if CAUSE in seen.stderr:
+            if _is_agent_error(seen):
                 self._checked(seen)
             if seen.code:
                 raise
@@ -318,6 +318,11 @@ class HostAgent(MoveAgent):
         if protocol := read_protocol(Answer(seen.stdout)):
             return (AGENT,), protocol
         raise OutdatedAgentError(self.host.name, "work with this version of Shardlift")
+
+
+def _is_agent_error(ended: Completed) -> bool:
+    """Whether the agent itself reported the failure. sudo's `command not found` also contains the agent's name."""
+    return any(line.startswith(CAUSE) for line in ended.stderr.splitlines())
 
 
 def _plain(line: str) -> str:
