@@ -118,6 +118,7 @@ _PROGRAMS = {
     "chromium": (libatomic, _browser),
     "git": (git,),
     "haproxy": (haproxy,),
+    "shellcheck": (shellcheck,),
     "openssl": (openssl,),
     "postgresql": (postgresql,),
     "ssh": (ssh,),
