@@ -151,6 +151,9 @@ async def test_a_dead_host_is_replaced_and_a_host_may_die_when_its_node_has_left
         adopt(books, fast_home)
         give_certificate(books, SPARE)
         rack.kill("h2")
+        async with asyncio.timeout(120):
+            while books.call("GET", "/_cluster/health").json()["number_of_nodes"] == 3:  # noqa: ASYNC110
+                await asyncio.sleep(0.5)
         words = ("replace", "books", "h2", "--with", SPARE, "--no-migrate-data")
         task = await ended(fast_home, server, begin(fast_home, *words))
         assert task["status"] == "SUCCESS", task["fail_message"]
@@ -203,7 +206,7 @@ async def test_a_node_gets_an_empty_data_folder(
     fake_books: Books, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     books, rack, server = fake_books, fake_books.rack, Server(fast_home)
-    rack.run("h2", "sudo -u opensearch touch /var/lib/opensearch/damaged")
+    rack.run("h2", "sudo -u opensearch touch /var/lib/opensearch/nodes/0/damaged /var/lib/opensearch/notes")
     log_in(books, monkeypatch)
     try:
         server.start()
@@ -213,7 +216,8 @@ async def test_a_node_gets_an_empty_data_folder(
         await nothing_left(rack)
     finally:
         server.kill()
-    assert "damaged" not in rack.run("h2", "sudo ls -A /var/lib/opensearch")
+    assert "damaged" not in rack.run("h2", "sudo ls -A /var/lib/opensearch/nodes/0")
+    assert rack.run("h2", "sudo ls -A /var/lib/opensearch").split() == ["nodes", "notes"]
     assert "initial_cluster_manager" not in rack.run("h2", "sudo cat /etc/opensearch/opensearch.yml")
 
 
