@@ -534,7 +534,9 @@ async def test_an_rpm_package_is_upgraded_with_its_plugin_and_goes_back(rack):
         for version in (NEW, OLD, NEW):
             await install(agent, "task-4", version)
             proposed = "opensearch.yml.rpmnew" in await agent.finish("task-4", UNIT)
-            assert proposed == bool(await agent.read(UNIT, "opensearch.yml.rpmnew")) == (version == NEW)
+            saved = await agent.saved("task-4", UNIT, "opensearch.yml.rpmnew")  # from the first installation
+            restored = await agent.read(UNIT, "opensearch.yml.rpmnew") == saved
+            assert (proposed, restored) == (version == NEW, version == OLD)
             assert {plugin.name: plugin.version for plugin in await agent.plugins(UNIT)}[PLUGIN] == f"{version}.0"
             assert (await agent.read(UNIT, "opensearch.yml")) == CONFIGURATION
             assert f"opensearch-0:{version}-1.*" in rack.run("h2", "cat /etc/dnf/plugins/versionlock.list")

@@ -221,7 +221,7 @@ def test_a_node_is_emptied_only_after_the_agent_update(create_site: CreateSite, 
     replace = ("replace", "books", "h2", "--watch")
     assert _UPDATE in operator.run(*replace, code=3)
     if commit == "3e474f9c":  # it cannot save rollback data
-        assert _UPDATE in operator.run(*_DOWNTIME, code=3)
+        assert _UPDATE in operator.run(*_DOWNTIME, "--no-rehearse", code=3)  # a rehearsal would leave its digest
     assert site.list_pids() == pids
     site.update_agent()
     operator.run(*replace)
