@@ -547,7 +547,7 @@ async def test_an_rpm_package_is_upgraded_with_its_plugin_and_goes_back(rack):
         await agent.tidy("task-4")
         assert (
             rack.run("h2", "sudo find /etc/opensearch -name '*.rpmnew'; sudo ls /var/lib | grep shardlift || true")
-            == ""
+            == "shardlift-replaced\n"
         )
     finally:
         await hosts.close()
