@@ -136,6 +136,18 @@ async def test_refused_requests_do_not_remove_accepted_changes(fast_home: Path) 
         assert len(kept) == 1 + 20, "refused requests have a limit of their own"
 
 
+async def test_links_of_a_read_only_key_do_not_remove_accepted_changes(fast_home: Path) -> None:
+    async with open_api(fast_home, audit_records_max=20, key_rate_per_s=0) as api:
+        project = await api.service.create_project("one")
+        viewer = await api.service.keys.create(project.project_id, viewer=True)
+        assert (await api.call(project, "POST", "/api/v1/page-links", token=True)).status_code == 201
+        for body in (b"", b'{"shared": true}') * 25:
+            assert (await api.call(viewer, "POST", "/api/v1/page-links", token=True, body=body)).status_code == 201
+        await api.service.audit.prune()
+        assert [row.actor for row in await records(api)] == [viewer.ak, viewer.ak, project.ak]
+        assert (await api.service.audit.verify()).problem == ""
+
+
 async def test_records_cannot_be_changed(fast_home: Path) -> None:
     async with open_api(fast_home) as api:
         await api.service.audit.record(Act("css", actor="me", action="upgrade"), ACCEPTED)

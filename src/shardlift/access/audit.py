@@ -12,7 +12,7 @@ from contextvars import ContextVar
 from dataclasses import asdict, dataclass
 from datetime import timedelta
 
-from shardlift.access.rights import Right, guarded, needs
+from shardlift.access.rights import Right, guarded, may, needs
 from shardlift.model.requests import Page
 from shardlift.store.audit import AuditFilter, AuditRow, AuditStore
 from shardlift.store.audit_chain import Verified
@@ -88,7 +88,8 @@ class Audit:
     async def record(self, act: Act, outcome: str, code: str = "") -> None:
         """Write the record. Now and then, the same transaction removes old and surplus records."""
         now = self._clock.now()
-        signin = act.action == SIGN_IN
+        # Links and sessions of read-only callers share the quota of sign-ins, or they could evict accepted changes.
+        signin = act.action == SIGN_IN or (outcome == ACCEPTED and not may(Right.RUN_TASKS))
         row = AuditRow(id=0, at=now, signin=signin, outcome=outcome, code=code, **asdict(act))
         await self._store.add(row, records_max=self._records_max, before=now - self._age)
 

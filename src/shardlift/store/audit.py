@@ -33,7 +33,8 @@ _KINDS: tuple[tuple[ColumnElement[bool], int], ...] = (
 class AuditRow:
     """One record. `outcome`: accepted, refused or failed. `code`: the error code of the answer, or empty.
 
-    `signin`: whether it is a refused sign-in. `previous`: the digest of the record before (`store.audit_chain`).
+    `signin`: whether it is a sign-in, or an accepted request of a read-only caller. `previous`: the digest of the
+    record before (`store.audit_chain`).
     """
 
     id: int

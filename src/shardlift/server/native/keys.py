@@ -99,7 +99,7 @@ class AuditDocument(Document):
     id: int = Field(description="Grows with time")
     at: datetime = Field(description="When it was answered, UTC")
     project_id: str = Field(description="The project, empty without one")
-    signin: bool = Field(description="Whether it is a refused sign-in")
+    signin: bool = Field(description="Whether it is a sign-in, or an accepted request of a read-only caller")
     actor: str = Field(description="The access key, user:NAME for the command line, or person:NAME for the page")
     address: str = Field(description="Address that the request came from")
     door: str = Field(description="css, native, command or page")
