@@ -9,21 +9,27 @@ import inspect
 import re
 import textwrap
 from collections.abc import Callable, Iterable, Iterator
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from shardlift import errors, testing
+from fastapi.routing import APIRoute
+
+from shardlift import errors
+from shardlift.access.rights import Level, right_of
 from shardlift.cli.help.pages import usage
 from shardlift.cli.main import COMMANDS, load
 from shardlift.config.settings import Settings
+from shardlift.emulator import control, faults
 from shardlift.planning.rules.lists import BATCH_RULES, NODE_RULES, PLAN_RULES
 from shardlift.server import errors as http_errors
+from shardlift.server import native
 
 DOCS = Path(__file__).parents[1] / "docs"
 _GENERATED = re.compile(r"(<!-- generated: ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 _COLUMNS = 120
 _MOMENTS = {"before the task": PLAN_RULES, "before each node": NODE_RULES, "for the order of nodes": BATCH_RULES}
-_CALLERS = {"Only for the owner": "owner", "Only for administrators": "administrator"}
+_CALLERS = {Level.PROJECT: "project key", Level.ADMINISTRATOR: "administrator", Level.OWNER: "owner"}
 
 
 def table(head: tuple[str, ...], rows: Iterable[tuple[object, ...]]) -> Iterator[str]:
@@ -79,16 +85,17 @@ def rules() -> Iterator[str]:
 
 
 def calls() -> Iterator[str]:
-    def caller(operation: Any) -> str:
-        return next((who for words, who in _CALLERS.items() if words in operation.get("description", "")), "any key")
-
-    with testing.emulator() as running:
-        document: Any = running.call("GET", "/openapi.json")
+    routers = (*(import_module(name).router for name in native.PARTS), faults.router, control.router)
+    routes = (route for router in routers for route in router.routes if isinstance(route, APIRoute))
     rows = (
-        (f"`{method.upper()} {path.removeprefix('/api/v1')}`", operation["summary"], caller(operation))
-        for path, methods in sorted(document["paths"].items())
-        if path.startswith("/api/v1/")
-        for method, operation in methods.items()
+        (
+            f"`{method} {route.path.removeprefix('/api/v1')}`",
+            route.summary,
+            _CALLERS.get(right_of(route.endpoint).level, "any key"),
+        )
+        for route in sorted(routes, key=lambda one: one.path)
+        for method in route.methods or ()
+        if route.include_in_schema
     )
     return table(("call", "purpose", "needs"), rows)
 

@@ -228,3 +228,13 @@ async def test_a_viewer_uses_up_no_fault_with_a_call_that_it_may_not_send(own: W
     assert_error(await viewer.call("POST", path, body={}), 403, "CSS.0010")
     assert await faults.listed(own.cluster.id) == (fault,)
     assert_error(await own.call("POST", path, body={}), 500, "CSS.0005")
+
+
+async def test_the_list_of_calls_has_the_level_that_each_call_needs() -> None:
+    names = {"project": "project key", "administrator": "administrator", "owner": "owner"}
+    listed = {row[0].strip("`"): row[2] for row in rows("docs/api-calls.md", "`[A-Z]+ /.*")}
+    native = [one for one in CALLS if one.door == "native" and not one.body]
+    needed = {f"{one.method} {one.path.removeprefix('/api/v1')}": STATED[one.right] for one in native}
+    compared = needed.keys() & listed.keys()
+    assert len(compared) > len(listed) * 0.9
+    assert {call: listed[call] for call in compared} == {call: names.get(needed[call], "any key") for call in compared}
