@@ -106,3 +106,10 @@ def test_watching_a_waiting_upgrade_path_says_how_to_continue_it(books) -> None:
     _, out, err = books("route", "abort", "books")
     assert out.startswith("! The upgrade path of books to OpenSearch 3.4.0 is aborted. No further hop begins.\n")
     assert err == "", "no task is left that anything must drive"
+
+
+def test_watching_a_blocked_upgrade_path_checks_it_again_first(books) -> None:
+    assert books("upgrade", "books", "--to", "opensearch:2.19.4", "--yes", "--watch")[0] == 1
+    assert books("reindex", "books", "--for", "opensearch:2.19.4", "--yes")[0] == 0
+    code, path, err = books("route", "watch", "books", "--json")
+    assert (code, path["status"]) == (0, "SUCCESS"), err

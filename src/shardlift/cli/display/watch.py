@@ -26,6 +26,7 @@ from shardlift.errors import ShardliftError
 from shardlift.model import TaskStatus, UpgradePathStatus, WaitAction, WaitKind
 from shardlift.model.wait import FOR_PEOPLE
 from shardlift.text.printed import command
+from shardlift.text.readable import moment
 
 INTERRUPTED = 130
 _LOOKS_MAX = 600  # the checks of a hop can take minutes
@@ -205,6 +206,7 @@ def _follow_hops(session: Session, path: Document, *, may_ask: bool, is_new: boo
     client, known = session.client(), 0 if is_new else path["hop"]
     is_past = known and known < path["hops_total"] and path["hops"][known - 1]["status"] == TaskStatus.SUCCESS
     shown = known if is_past else max(known - 1, 0)
+    path = path if is_new else _request_new_check(client, path)
     while True:  # ends with the path; each task is bounded in time
         path = _wait_for_hop(client, path, shown)
         if path["hop"] <= shown:
@@ -221,6 +223,17 @@ def _goes_on(path: Document, shown: int) -> bool:
     """Return whether the path is between two hops, and comes further without a person."""
     for_people = path["waits"]["kind"] in FOR_PEOPLE if path.get("waits") else path["waiting_for"] is not None
     return path["status"] == UpgradePathStatus.RUNNING and path["hop"] <= shown and not for_people
+
+
+def _request_new_check(client: Client, path: Document) -> Document:
+    """Have a blocked hop checked again: the operator may have removed the cause since the last check."""
+    if (path.get("waits") or {}).get("kind") != WaitKind.HOP_BLOCKED or _is_due(path):
+        return path
+    try:
+        return client.post("clusters", path["cluster_id"], "route", "resume")
+    except ShardliftError:  # a read-only key, or the path has just ended
+        say(f"showing the result of an earlier check; the next one is at {moment(path['look_at'])}")
+        return path
 
 
 def _is_due(path: Document) -> bool:
