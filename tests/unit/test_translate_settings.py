@@ -245,9 +245,14 @@ REFUSED = (
 NESTED = ("  search.size: 4\n", "  # inside\n", "  search:\n    max_queue_size: 3\n", "  search.min_queue_size: 3\n")
 
 
-@given(st.permutations((*KEPT, *REFUSED, "thread_pool:\n")), st.permutations(NESTED), st.booleans(), st.booleans())
+@given(
+    st.permutations((*KEPT, *REFUSED, "thread_pool:\n")),
+    st.permutations(NESTED),
+    st.sampled_from(("\n", "\r\n", "\r")),
+    st.booleans(),
+)
 def test_everything_that_opensearch_accepts_stays_byte_for_byte(
-    parts: list[str], nested: list[str], windows: bool, open_end: bool
+    parts: list[str], nested: list[str], line_end: str, open_end: bool
 ) -> None:
     section = "".join(["thread_pool:\n", *nested])
     kept = "".join(["thread_pool:\n", *(line for line in nested if "queue_size" not in line)])
@@ -255,8 +260,7 @@ def test_everything_that_opensearch_accepts_stays_byte_for_byte(
     after = "".join(kept if part == "thread_pool:\n" else part for part in parts if part not in REFUSED)
     if open_end and parts[-1] in KEPT:
         before, after = before[:-1], after[:-1]
-    if windows:
-        before, after = before.replace("\n", "\r\n"), after.replace("\n", "\r\n")
+    before, after = before.replace("\n", line_end), after.replace("\n", line_end)
     assert for_os_3(before).content.decode() == after
     assert for_os_3(after).content.decode() == after, "it may run again"
 

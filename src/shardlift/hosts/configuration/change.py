@@ -10,7 +10,7 @@ from difflib import unified_diff
 from shardlift.errors import DriverError
 
 _CHARACTERS_MAX = 128 * 1024  # ruamel reads some 20,000 a second
-_SECRET = re.compile(r"((?:password|passphrase|secret|token)[^\s:=]{0,64}[ \t]*[:=][ \t]*)\S.*", re.IGNORECASE)
+_SECRET = re.compile(r"((?:password|passphrase|secret|token)[^\s:=]{0,64}[ \t]*[:=][ \t]*)\S[^\r\n]*", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)

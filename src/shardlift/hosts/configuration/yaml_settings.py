@@ -20,6 +20,7 @@ from shardlift.hosts.configuration.change import require_short
 
 _BRACKETS_MAX = 100  # in one line; ruamel needs 40 s for 5,000
 _BYTE_ORDER_MARK = "\N{ZERO WIDTH NO-BREAK SPACE}"
+_BARE_RETURN = re.compile(r"\r(?!\n)")
 _NO_VALUE = re.compile(r" *:(?: +\*[^\s,\[\]{}]+)?")  # a key without a value, or with an alias
 
 
@@ -76,7 +77,8 @@ class SettingsFile:
         self.name = name
         self.text = _decoded(content, name)
         self._mark = _BYTE_ORDER_MARK * self.text.startswith(_BYTE_ORDER_MARK)
-        self._body = self.text.removeprefix(self._mark)
+        self._original = self.text.removeprefix(self._mark)
+        self._body = _BARE_RETURN.sub("\n", self._original)  # YAML accepts that line ending too
         self._entries = _read(self._body, name)
         self.settings: Mapping[str, Setting] = {one.name: one for entry in self._entries for one in entry.settings()}
 
@@ -94,16 +96,21 @@ class SettingsFile:
             before = end if top == len(text) and text and not text.endswith("\n") else ""
             lines = "".join(f"{indent}{name}: {value}{end}" for name, value in edits.added.items())
             changes.append((top, top, before + lines))
-        changed = _apply(text, changes)
-        self._require_settings(changed, edits)
-        return self._mark + changed
+        self._require_settings(_apply(text, changes), edits)
+        return self._with_changes(changes)
 
     def with_values(self, change: Callable[[Setting, str], str]) -> str:
         """Return the text with other values. `change` gets a setting and the text after its name."""
         changes = [
             (one.key_end, one.end, change(one, self._body[one.key_end : one.end])) for one in self.settings.values()
         ]
-        return self._mark + _apply(self._body, changes)
+        return self._with_changes(changes)
+
+    def _with_changes(self, changes: Iterable[_Edit]) -> str:
+        """Return the whole file with these changes, and with its own line endings."""
+        changed = _apply(self._original, changes)
+        only_returns = "\r" in self._original and "\n" not in self._original
+        return self._mark + (changed.replace("\n", "\r") if only_returns else changed)
 
     def _require_settings(self, text: str, edits: Edits) -> None:
         """Read the new text again. Raises DriverError unless it has exactly the expected settings."""
