@@ -10,6 +10,7 @@ import pytest
 from shardlift.errors import UsageError
 from shardlift.model import PlannedHop, Severity
 from shardlift.model.requests import UpgradeRequest
+from shardlift.server.native.groups import GroupBody
 from shardlift.server.web.views.overview import overview
 from shardlift.service.tasks.groups import Checked
 from shardlift.summary import standings
@@ -71,6 +72,15 @@ async def test_the_line_of_a_cluster_names_the_index_that_blocks_it(world: World
     down = replace(old, rule="nodes_present", severity=Severity.WARN, subject="n1")
     hop = replace(hop, check=replace(report, findings=(down,)))
     assert checked_line(Checked(cluster, (hop,))).text.startswith("Mind: n1: "), "a node that is down is never nothing"
+
+
+async def test_a_group_checks_its_names_first_and_parses_its_policy_once(world: World) -> None:
+    policy = {"windows": ["mon-fri 01:00-05:00 Europe/Berlin"]}
+    body = GroupBody.model_validate({"clusters": ["books"], "image": NEW, "policy": policy})
+    assert body.policy.limits.windows is body.policy.limits.windows
+    twice = {"clusters": ["books", world.cluster.id] * 500, "image": NEW, "policy": {"windows": ["never"]}}
+    response = await world.call("POST", "/api/v1/groups/checks", body=twice, token=True)
+    assert (response.status_code, response.json()["field"]) == (400, "clusters")
 
 
 async def test_a_group_stays_within_one_project(world: World) -> None:

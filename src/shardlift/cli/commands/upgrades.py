@@ -141,7 +141,7 @@ def check(
     policy = policy_body(canary=canary, gate=gate, window=window, by_hand=False, host_command=None, downtime=downtime)
     body |= {"via": via or [], "load_check": load_check, "rehearse": rehearse, "policy": policy}
     body |= {"snapshot": snapshot}
-    found = post_watched(client, cluster, "checks", body=body)
+    found = post_watched(client, cluster, "checks", body=_single_hop(body))
     path = upgrade_path_or_none(client, cluster, body | {"image": to or found["image_id"]}) if to or via else None
     if as_json:
         print_json(found | {"route": path})
@@ -151,6 +151,11 @@ def check(
         write_report(of_known(client, cluster, found, path) | {"policy": policy}, report)
     if not found["ok"]:
         raise typer.Exit(RefusedError.exit_code)
+
+
+def _single_hop(body: Document) -> Document:
+    """Return the request without the fields that only an upgrade path has."""
+    return {name: value for name, value in body.items() if name not in {"via", "reindex"}}
 
 
 def _print_check(client: Client, ref: str, body: Document, found: Document, path: Document | None) -> None:
@@ -242,13 +247,13 @@ def upgrade(
         refs, body = [cluster, *(others or ())], body | {"snapshot": snapshot}
         raise typer.Exit(upgrade_group(session, refs, body, commands=commands, yes=yes, watch=watch, as_json=as_json))
     if commands:
-        print_runbook(client.post("clusters", cluster, "runbook", body=body), as_json=as_json)
+        print_runbook(client.post("clusters", cluster, "runbook", body=_single_hop(body)), as_json=as_json)
         return
     path = upgrade_path_or_none(client, cluster, body)
     if path is not None:
         raise typer.Exit(upgrade_by_path(session, cluster, body, path, yes=yes, watch=watch, as_json=as_json))
     pull_for(client, cluster, to)
-    task = post_watched(client, cluster, "upgrade", body=body)
+    task = post_watched(client, cluster, "upgrade", body=_single_hop(body))
     raise typer.Exit(begin_or_watch(session, task, watch=watch, as_json=as_json))
 
 

@@ -23,10 +23,12 @@ from shardlift.server.native.schemas import (
     SummaryDocument,
     Text,
     UpgradePathDocument,
+    UpgradeResponse,
 )
 from shardlift.server.native.tasks import upgrade_request_of
 from shardlift.server.native.upgrade_paths import UpgradePathBody, path_document
 from shardlift.service.tasks.groups import Groups
+from shardlift.service.tasks.upgrade_paths import require_group
 from shardlift.summary import of_group
 from shardlift.summary.of_group import Line
 
@@ -57,7 +59,7 @@ class CheckedClusterDocument(_OfCluster):
     hops: list[HopReportDocument] = Field(description="In order; empty if Shardlift could not check the cluster")
 
 
-class GroupCheckDocument(BaseModel):
+class GroupCheckDocument(UpgradeResponse):
     """A possible group. Nothing was changed."""
 
     ok: bool = Field(description="Whether it could begin now")
@@ -80,6 +82,10 @@ class GroupDocument(BaseModel):
     clusters: list[MemberDocument] = Field(description="In order")
 
 
+class StartedGroupDocument(GroupDocument, UpgradeResponse):
+    """A group that has just started."""
+
+
 @router.post("/checks", summary="Checks the upgrade of several clusters", openapi_extra=body_of(GroupBody))
 @serves(Groups.check)
 async def check_group(caller: SignedIn) -> GroupCheckDocument:
@@ -91,18 +97,17 @@ async def check_group(caller: SignedIn) -> GroupCheckDocument:
         for one in found
     ]
     verdict = of_group.verdict(found, snapshot=body.snapshot)
-    return GroupCheckDocument.model_validate(
-        {"ok": all(one.ready for one in found), "summary": verdict, "clusters": clusters}
-    )
+    result = {"ok": all(one.ready for one in found), "summary": verdict, "clusters": clusters}
+    return body.annotate(GroupCheckDocument.model_validate(result))
 
 
 @router.post("", summary="Upgrades several clusters in a row", status_code=202, openapi_extra=body_of(GroupBody))
 @serves(Groups.begin)
-async def begin_group(caller: SignedIn) -> GroupDocument:
+async def begin_group(caller: SignedIn) -> StartedGroupDocument:
     """Checks all clusters, and begins none if one is blocked. Each begins once the one before it has succeeded."""
     body, requests = await _requests(caller)
     begun = await caller.service.groups.begin(requests, body.via, snapshot=body.snapshot, reindex=body.reindex)
-    return await _answer(caller, begun)
+    return body.annotate(StartedGroupDocument.model_validate(await _describe(caller, begun)))
 
 
 @router.get("/{group_id}", summary="A group, and how far each of its clusters is")
@@ -111,25 +116,25 @@ async def show_group(group_id: Annotated[str, Path(description="Id of the group"
     """To change it, use the upgrade paths and tasks of its clusters."""
     if not is_name(group_id):
         raise NotFoundError("there is no such group")
-    return await _answer(caller, group_id)
+    return GroupDocument.model_validate(await _describe(caller, group_id))
 
 
 async def _requests(caller: Caller) -> tuple[GroupBody, Sequence[UpgradeRequest]]:
     body = native_parsed(GroupBody, caller.body)
-    return body, [upgrade_request_of(await located(ref, caller), body) for ref in body.clusters]
+    found = {ref: await located(ref, caller) for ref in dict.fromkeys(body.clusters)}
+    require_group([found[ref].cluster for ref in body.clusters])
+    return body, [upgrade_request_of(one, body) for one in found.values()]
 
 
 def _fields(line: Line) -> dict[str, object]:
     return {"cluster_id": line.cluster.id, "name": line.cluster.name, "state": line.state, "text": line.text}
 
 
-async def _answer(caller: Caller, group_id: str) -> GroupDocument:
+async def _describe(caller: Caller, group_id: str) -> dict[str, object]:
     members = await caller.service.groups.members(group_id, caller.scope)
     summary, lines = await of_group.progress(caller.service, members, may_act=may(Right.RUN_TASKS))
     clusters = [
         _fields(line) | {"route": await path_document(caller.service, one.path)}
         for one, line in zip(members, lines, strict=True)
     ]
-    return GroupDocument.model_validate(
-        {"group_id": group_id, "status": of_group.status_of(members), "summary": summary, "clusters": clusters}
-    )
+    return {"group_id": group_id, "status": of_group.status_of(members), "summary": summary, "clusters": clusters}

@@ -14,24 +14,29 @@ from shardlift.model.cluster import present_name
 from shardlift.server.docs import body_of
 from shardlift.server.names import is_name
 from shardlift.server.native.access import Limit, OfTask, Start, ToCheck
-from shardlift.server.native.schemas import PlanDocument, TaskNodeDocument, TaskNodePage, UpgradeBody
+from shardlift.server.native.schemas import PlanDocument, TaskNodeDocument, TaskNodePage, UpgradeBody, UpgradeResponse
 from shardlift.server.native.tasks import upgrade_request
 from shardlift.service.service import Service
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 
 
+class ProposedPlanDocument(PlanDocument, UpgradeResponse):
+    """The plan of an upgrade that has not started."""
+
+
 @router.post("/clusters/{cluster}/plan", summary="The plan of an upgrade", openapi_extra=body_of(UpgradeBody))
 @serves(Service.check)
-async def plan(found: ToCheck) -> PlanDocument:
+async def plan(found: ToCheck) -> ProposedPlanDocument:
     """Changes nothing. Refused with the findings if one blocks; `checks` shows more, and never refuses."""
-    report = await found.service.check(upgrade_request(found))
+    request, body = upgrade_request(found)
+    report = await found.service.check(request)
     if report.plan is None:
         remedy = "POST to `checks` with the same body shows the whole dry run"
         raise RefusedError(
             f"cluster {found.cluster.name} cannot be upgraded to this image now", report.blocking, remedy=remedy
         )
-    return PlanDocument.model_validate(report.plan)
+    return body.annotate(ProposedPlanDocument.model_validate(report.plan))
 
 
 @router.get("/tasks/{task_id}/plan", summary="The plan of a task")

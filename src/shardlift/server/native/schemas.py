@@ -8,9 +8,10 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, date, datetime
-from typing import Annotated, Any, Literal, Self
+from functools import cached_property
+from typing import Annotated, Any, Literal, Self, TypeVar
 
-from pydantic import AliasPath, BaseModel, BeforeValidator, ConfigDict, Field, PlainSerializer
+from pydantic import AliasPath, BaseModel, BeforeValidator, ConfigDict, Field, PlainSerializer, model_validator
 
 from shardlift.model import (
     Cluster,
@@ -19,6 +20,7 @@ from shardlift.model import (
     Node,
     NodePlan,
     Plan,
+    Policy,
     StepRow,
     StepStatus,
     Strategy,
@@ -38,6 +40,7 @@ from shardlift.releases.dates import released
 from shardlift.releases.plain import plain_release
 from shardlift.server.css.schemas import IMAGE_REF, ErrorBody, Truth
 from shardlift.server.names import upgrade_type_named
+from shardlift.server.native.unknown_fields import reject_misplaced
 from shardlift.service.tasks.policies import policy_of
 from shardlift.summary.data import ActionKind, State
 from shardlift.summary.phase import Phase, away_nodes, phase_of
@@ -124,6 +127,13 @@ class GatesBody(BaseModel):
 CheckedGates = Annotated[GatesBody, BeforeValidator(_read_gates)]
 
 
+def given_gates(body: GatesBody | None) -> dict[str, object]:
+    """Return only the given fields: an empty object removes all gates, and one without limits is an error."""
+    given = {} if body is None else body.model_dump(exclude_unset=True, exclude_none=True)
+    # The body has read these limits. Without its sign, 0.5% would now look like a mistake for 50.
+    return {name: f"{limit}%" if name.endswith("_percent") else limit for name, limit in given.items()}
+
+
 class PolicyBody(BaseModel):
     """How a task goes from node to node."""
 
@@ -150,6 +160,11 @@ class PolicyBody(BaseModel):
         default=False, description="All nodes stop together, without a canary; only for an upgrade or a restart"
     )
 
+    @cached_property
+    def limits(self) -> Policy:
+        """The parsed gates and windows. Parsing is slow, and a group uses them for each cluster. Raises UsageError."""
+        return policy_of(False, given_gates(self.gates), self.windows)
+
 
 class PolicyChangeBody(BaseModel):
     """A change of a task's policy. Missing and null fields stay as they are."""
@@ -165,8 +180,19 @@ class PolicyChangeBody(BaseModel):
     )
 
 
+class UpgradeResponse(BaseModel):
+    """The part that all responses to an `UpgradeBody` share."""
+
+    ignored_fields: list[str] = Field(default=[], description="Unknown fields of the request, which had no effect")
+
+
+Response = TypeVar("Response", bound=UpgradeResponse)
+
+
 class UpgradeBody(BaseModel):
-    """An upgrade, or its check. Unknown keys are ignored."""
+    """An upgrade, or its check. Unknown fields are ignored, except a misplaced or misspelled safeguard or target."""
+
+    model_config = ConfigDict(extra="allow")
 
     image: ImageRef = Field(description="Image to go to: `opensearch:3.4.0` or an image id")
     strategy: Strategy | None = Field(default=None, description="The strategy; that of the cluster by default")
@@ -183,9 +209,20 @@ class UpgradeBody(BaseModel):
         description="Over SSH: first start a copy of each node with the image. By default, only an upgrade does",
     )
 
+    @model_validator(mode="after")
+    def _reject_misplaced(self) -> Self:
+        if self.model_extra:
+            reject_misplaced(self.model_extra, self.model_dump(include={*type(self).model_fields}, exclude_unset=True))
+        return self
+
+    def annotate(self, response: Response) -> Response:
+        """Return the response, with the names of the fields that were ignored."""
+        response.ignored_fields = sorted(self.model_extra or ())
+        return response
+
 
 class CheckBody(UpgradeBody):
-    """The check of an upgrade. Unknown keys are ignored."""
+    """The check of an upgrade. Unknown fields are handled as for an upgrade."""
 
     image: ImageRef = Field(default="", description="Image to go to; by default the newest that one hop reaches")
 
@@ -213,7 +250,7 @@ class ActivityList(Document):
     activities: list[ActivityDocument] = Field(description="In the order in which they began")
 
 
-class RunbookAnswer(BaseModel):
+class RunbookAnswer(UpgradeResponse):
     actions: list[ActionDocument] = Field(description="All actions, in their order")
 
 
@@ -857,7 +894,7 @@ class HopReportDocument(Document):
     downtime: bool = Field(default=False, validation_alias=AliasPath("check", "downtime"), description="As in a check")
 
 
-class UpgradePathReportDocument(Document):
+class UpgradePathReportDocument(Document, UpgradeResponse):
     """A possible upgrade path. Nothing was changed."""
 
     cluster_id: str = Field(description="Cluster id")

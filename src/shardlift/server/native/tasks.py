@@ -20,7 +20,7 @@ from shardlift.server.docs import body_of
 from shardlift.server.errors import UNAUTHENTICATED, ApiError
 from shardlift.server.names import UPGRADE_TYPES, Whole
 from shardlift.server.native.access import Limit, OfCluster, OfTask, OfUnfinished, SignedIn, Start, ToCheck, ref_of
-from shardlift.server.native.policies import given_gates, with_policy
+from shardlift.server.native.policies import with_policy
 from shardlift.server.native.schemas import (
     ActionDocument,
     ActivityList,
@@ -37,7 +37,9 @@ from shardlift.server.native.schemas import (
     TaskDocument,
     TaskPage,
     UpgradeBody,
+    UpgradeResponse,
     UpgradeType,
+    given_gates,
 )
 from shardlift.server.native.summaries import (
     live_of,
@@ -58,6 +60,14 @@ _FRESH_S = 1.0
 
 Revision = Annotated[int, Field(ge=0)]
 Wait = Annotated[int, Field(ge=0, le=60)]
+
+
+class UpgradeCheckAnswer(CheckAnswer, UpgradeResponse):
+    """The result of an upgrade check. Nothing was changed."""
+
+
+class StartedTaskDocument(TaskDocument, UpgradeResponse):
+    """An upgrade task that has just started."""
 
 
 @router.get("/clusters", summary="The project's clusters")
@@ -128,13 +138,13 @@ async def list_targets(
     "/clusters/{cluster}/checks", summary="All checks and the dry run of an upgrade", openapi_extra=body_of(CheckBody)
 )
 @serves(Service.check)
-async def check(found: ToCheck) -> CheckAnswer:
+async def check(found: ToCheck) -> UpgradeCheckAnswer:
     """Changes nothing. If a finding blocks, `plan` is null; each finding names its reason and remedy."""
     service, body = found.service, native_parsed(CheckBody, found.body)
     report, named = await service.check(upgrade_request_of(found, body), snapshot=body.snapshot), bool(body.image)
     report = report if named else report.unless_up_to_date()
     verdict = await summaries.of_upgrade_check(service, found.cluster, [report], snapshot=body.snapshot, named=named)
-    return with_verdict(CheckAnswer.model_validate(report), verdict)
+    return body.annotate(with_verdict(UpgradeCheckAnswer.model_validate(report), verdict))
 
 
 @router.post(
@@ -143,20 +153,21 @@ async def check(found: ToCheck) -> CheckAnswer:
 @serves(Service.runbook)
 async def write_runbook(found: OfCluster) -> RunbookAnswer:
     """The same requests and commands, in the same order, that an upgrade runs. Changes nothing."""
-    actions = await found.service.runbook(upgrade_request(found))
-    return RunbookAnswer(actions=[ActionDocument.model_validate(action) for action in actions])
+    request, body = upgrade_request(found)
+    actions = await found.service.runbook(request)
+    return body.annotate(RunbookAnswer(actions=[ActionDocument.model_validate(action) for action in actions]))
 
 
 @router.post(
     "/clusters/{cluster}/upgrade", summary="Starts an upgrade", status_code=202, openapi_extra=body_of(UpgradeBody)
 )
 @serves(Service.upgrade)
-async def upgrade(found: OfCluster) -> TaskDocument:
+async def upgrade(found: OfCluster) -> StartedTaskDocument:
     """Answers after all checks, with the RUNNING task."""
-    request = upgrade_request(found)
+    request, body = upgrade_request(found)
     with refused_as_checked(found, request):
         task = await found.service.upgrade(request, found.scope)
-    return _task(found, task)
+    return body.annotate(StartedTaskDocument.of(task, found.clock.now()))
 
 
 @router.get("/clusters/{cluster}/tasks", summary="A cluster's tasks, newest first")
@@ -268,12 +279,12 @@ async def abort(caller: SignedIn, task: OfUnfinished) -> TaskDocument:
     return _task(caller, await caller.service.abort(task.id, caller.scope))
 
 
-def upgrade_request(found: Located) -> UpgradeRequest:
+def upgrade_request(found: Located) -> tuple[UpgradeRequest, UpgradeBody]:
     body = native_parsed(UpgradeBody, found.body)
     if body.snapshot:
         remedy = "send the same body to `route` instead, which takes the snapshot and then begins the task"
         raise UsageError("this call takes no snapshot", field="snapshot", value=True, remedy=remedy)
-    return upgrade_request_of(found, body)
+    return upgrade_request_of(found, body), body
 
 
 def upgrade_request_of(found: Located, body: UpgradeBody) -> UpgradeRequest:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, TypeVar
 
 from fastapi import APIRouter, Query
 from pydantic import Field
@@ -15,7 +15,7 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.css.schemas import Truth
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster, ToCheck
-from shardlift.server.native.schemas import UpgradeBody, UpgradePathDocument, UpgradePathReportDocument
+from shardlift.server.native.schemas import UpgradeBody, UpgradePathDocument, UpgradePathReportDocument, UpgradeResponse
 from shardlift.server.native.summaries import live_of, summary_of_cluster, with_verdict
 from shardlift.server.native.tasks import upgrade_request_of
 from shardlift.service.service import Service
@@ -25,6 +25,7 @@ from shardlift.summary import standings, summaries
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/route", tags=["native"])
 
 _VIA_MAX = 8
+_Document = TypeVar("_Document", bound=UpgradePathDocument)
 
 
 class UpgradePathBody(UpgradeBody):
@@ -37,6 +38,10 @@ class UpgradePathBody(UpgradeBody):
         default=False,
         description="Rebuild indices between two hops, if the next version cannot open them; only for administrators",
     )
+
+
+class StartedPathDocument(UpgradePathDocument, UpgradeResponse):
+    """An upgrade path that has just started."""
 
 
 @router.get("", summary="The cluster's upgrade path")
@@ -62,12 +67,12 @@ async def check_route(found: ToCheck) -> UpgradePathReportDocument:
     report = await found.service.upgrade_paths.plan(found.cluster, request, body.via, snapshot=body.snapshot)
     checks = [hop.check for hop in report.hops]
     verdict = await summaries.of_upgrade_check(found.service, found.cluster, checks, snapshot=body.snapshot)
-    return with_verdict(UpgradePathReportDocument.model_validate(report), verdict)
+    return body.annotate(with_verdict(UpgradePathReportDocument.model_validate(report), verdict))
 
 
 @router.post("", summary="Begins an upgrade path", status_code=202, openapi_extra=body_of(UpgradePathBody))
 @serves(UpgradePaths.begin)
-async def begin_route(found: OfCluster) -> UpgradePathDocument:
+async def begin_route(found: OfCluster) -> StartedPathDocument:
     """Answers after all checks, while the task of the first hop is RUNNING. The other hops follow by themselves.
 
     With `snapshot`, that task begins only once the snapshot is complete.
@@ -75,8 +80,10 @@ async def begin_route(found: OfCluster) -> UpgradePathDocument:
     (request, body), paths = _request(found), found.service.upgrade_paths
     if body.snapshot:
         await found.service.groups.begin([request], body.via, snapshot=True, reindex=body.reindex)
-        return await path_document(found.service, await paths.newest(found.cluster))
-    return await path_document(found.service, await paths.begin(found.cluster, request, body.via, reindex=body.reindex))
+        started = await paths.newest(found.cluster)
+    else:
+        started = await paths.begin(found.cluster, request, body.via, reindex=body.reindex)
+    return body.annotate(await _describe(StartedPathDocument, found.service, started))
 
 
 @router.post("/resume", summary="Tries the next hop now")
@@ -99,6 +106,10 @@ def _request(found: Located) -> tuple[UpgradeRequest, UpgradePathBody]:
 
 
 async def path_document(service: Service, upgrade_path: UpgradePath) -> UpgradePathDocument:
+    return await _describe(UpgradePathDocument, service, upgrade_path)
+
+
+async def _describe(document: type[_Document], service: Service, upgrade_path: UpgradePath) -> _Document:
     images = {image.id: image for image in service.backend.images()}
     task = None if upgrade_path.task_id is None else await service.task(upgrade_path.task_id)
-    return UpgradePathDocument.of(upgrade_path, images, task)
+    return document.of(upgrade_path, images, task)

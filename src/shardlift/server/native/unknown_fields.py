@@ -1,0 +1,85 @@
+"""Unknown fields in upgrade requests. They are ignored and reported, unless ignoring one would change the result."""
+
+from __future__ import annotations
+
+import difflib
+import re
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from shardlift.errors import UsageError
+from shardlift.server.errors import shown
+
+_SIMILARITY_MIN = 0.8
+_COMPARED_MAX, _NAME_MAX = 100, 32  # comparing names is slow, and a body can have 100,000 fields
+
+
+def _is_true(value: object) -> bool:
+    return value is True or (isinstance(value, str) and value.lower() == "true")
+
+
+def _is_object(value: object) -> bool:
+    return isinstance(value, dict) and bool(value)
+
+
+def _is_text(value: object) -> bool:
+    return isinstance(value, str | list) and bool(value)
+
+
+# Each safeguard and target by its place in the body, with a test for the values that have an effect.
+_PROTECTED: Mapping[str, Callable[[object], bool]] = {
+    "image": lambda value: _is_text(value) or isinstance(value, float),
+    **dict.fromkeys(("snapshot", "backup_check", "load_check", "rehearse"), _is_true),
+    **dict.fromkeys(("strategy", "upgrade_type", "policy.windows", "policy.host_command"), _is_text),
+    **dict.fromkeys(("policy.canary", "policy.by_hand", "policy.downtime"), _is_true),
+    **dict.fromkeys(("policy", "policy.gates"), _is_object),
+}
+# Their names on the command line and in the CSS API, and other names that clients try.
+_SYNONYMS = {
+    **dict.fromkeys(("to", "target", "version", "image_id", "target_image_id", "target_version"), "image"),
+    "indices_backup_check": "backup_check",
+    "cluster_load_check": "load_check",
+    "rehearsal": "rehearse",
+    "maintenance_windows": "policy.windows",
+}
+
+
+def _normalize(name: str) -> str:
+    return re.sub(r"[\s_.-]", "", name.lower())
+
+
+_PLACES = {
+    _normalize(name): place
+    for name, place in (
+        *((place, place) for place in _PROTECTED),
+        *((place.removeprefix("policy."), place) for place in _PROTECTED),
+        *_SYNONYMS.items(),
+    )
+}
+
+
+def reject_misplaced(unknown: Mapping[str, Any], known: Mapping[str, Any]) -> None:
+    """Raise UsageError if an unknown field is meant as a safeguard or as the target, and the real field is missing.
+
+    `known`: the fields that the request has set.
+    """
+    for number, (name, value) in enumerate(unknown.items()):
+        place = _find_place(name, misspelled=number < _COMPARED_MAX)
+        if place is None or not _PROTECTED[place](value):
+            continue
+        section, _, field = place.rpartition(".")
+        if (known.get(section, {}) if section else known).get(field):
+            continue
+        ignored = "the target version" if place == "image" else "this safeguard"
+        raise UsageError(
+            f"{shown(name)} is not a field of this request, so {ignored} would be ignored",
+            field=name,
+            remedy=f'move it to "{section}": {{"{field}": ...}}' if section else f'rename it to "{field}"',
+        )
+
+
+def _find_place(name: str, *, misspelled: bool) -> str | None:
+    word = _normalize(name[:_NAME_MAX])
+    if word in _PLACES or not misspelled:
+        return _PLACES.get(word)
+    return next((_PLACES[one] for one in difflib.get_close_matches(word, _PLACES, 1, _SIMILARITY_MIN)), None)

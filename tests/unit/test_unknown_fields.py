@@ -1,0 +1,49 @@
+"""Upgrade requests report the fields that they ignore, and reject a misplaced or misspelled safeguard or target."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.api.api_world import NEW, World
+
+pytestmark = pytest.mark.asyncio(loop_scope="session")
+
+_OF_CLUSTER = ("checks", "plan", "runbook", "route/checks", "route", "upgrade")
+_PATHS = (*(f"clusters/books/{path}" for path in _OF_CLUSTER), "groups/checks", "groups")
+
+
+async def send(world: World, path: str, **fields: object):
+    body = {"clusters": ["books"]} if path.startswith("groups") else {}
+    return await world.call("POST", f"/api/v1/{path}", body=body | fields, token=True)
+
+
+@pytest.mark.parametrize("path", _PATHS)
+async def test_unknown_fields_are_accepted_and_listed(world: World, path: str) -> None:
+    harmless = {"ticket": "OPS-1", "version": "1", "windows": [], "snapshots": False, "canary": True, "dates": 3}
+    response = await send(world, path, image=NEW, policy={"canary": True}, **harmless)
+    assert response.is_success, response.text
+    assert response.json()["ignored_fields"] == sorted(harmless)
+
+
+@pytest.mark.parametrize("path", _PATHS)
+async def test_a_misplaced_safeguard_starts_nothing(world: World, path: str) -> None:
+    for field, value, place in (
+        ("canary", True, '"policy": {"canary"'),
+        ("window", "sat 01:00-05:00", '"policy": {"windows"'),
+        ("gates", {"heap_percent": 90}, '"policy": {"gates"'),
+        ("by-hand", True, '"policy": {"by_hand"'),
+        ("snapshots", True, '"snapshot"'),
+        ("backupCheck", "true", '"backup_check"'),
+        ("cluster_load_check", True, '"load_check"'),
+        ("polciy", {"canary": True}, '"policy"'),
+    ):
+        response = await send(world, path, image=NEW, **{field: value})
+        assert (response.status_code, response.json().get("field")) == (400, field)
+        assert place in response.json()["remedy"]
+    assert (await world.service.tasks(world.cluster.id)).total == 0
+
+
+@pytest.mark.parametrize("field", ["to", "imgae", "target_image_id"])
+async def test_a_check_does_not_replace_a_misnamed_target_with_the_newest_release(world: World, field: str) -> None:
+    response = await send(world, "clusters/books/checks", **{field: "9.9.9"})
+    assert (response.status_code, response.json()["field"]) == (400, field)
