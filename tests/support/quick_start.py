@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import ctypes
 import multiprocessing
 import os
 import signal
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from types import MappingProxyType
 
@@ -48,7 +51,9 @@ class Shardlift:
     ) -> None:
         environment = {**os.environ, "SHARDLIFT_HOME": str(home), **settings}
         self.errors = errors or output
-        self._process = FORKS.Process(target=_run, args=(environment, words, output, self.errors), daemon=True)
+        network = Path(f"/proc/{os.getpid()}/task/{threading.get_native_id()}/ns/net")
+        arguments = (environment, words, output, self.errors, network)
+        self._process = FORKS.Process(target=_run, args=arguments, daemon=True)
         self._process.start()
         assert self._process.pid is not None
         self.pid = self._process.pid
@@ -90,9 +95,10 @@ def command(home: Path, *words: str) -> str:
         return output.read_text()
 
 
-def _run(environment: Mapping[str, str], words: tuple[str, ...], output: Path, errors: Path) -> None:
+def _run(environment: Mapping[str, str], words: tuple[str, ...], output: Path, errors: Path, network: Path) -> None:
     from shardlift.cli.main import main  # noqa: PLC0415  (the fork has it, and the tests need not import it)
 
+    _join_network(network)
     os.environ.clear()
     os.environ.update(environment)
     for stream, path in ((sys.stdout, output), (sys.stderr, errors)):
@@ -101,3 +107,11 @@ def _run(environment: Mapping[str, str], words: tuple[str, ...], output: Path, e
         os.close(sink)
     sys.argv[1:] = words
     main()
+
+
+def _join_network(network: Path) -> None:
+    """The fork server stays in the network namespace of the first command, and each rack of hosts has its own."""
+    with suppress(FileNotFoundError):  # not Linux, or the caller's thread has ended
+        if network.readlink() != Path("/proc/self/ns/net").readlink():
+            with network.open() as namespace:
+                assert ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0

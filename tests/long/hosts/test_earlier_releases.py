@@ -80,7 +80,7 @@ class Site:
 
     def assert_finished(self, version: str) -> None:
         books = self.books
-        asyncio.run(nothing_left(books.rack, books.hosts))
+        asyncio.run(nothing_left(books.rack, books.hosts, recovered=version == VERSION))
         assert versions_of(books) == [version] * len(books.hosts)
         assert books.call("GET", "/_cluster/health").json()["status"] == "green"
         assert books.call("HEAD", "/books").is_success
@@ -154,6 +154,7 @@ def test_a_waiting_canary_is_rejected_only_after_the_agent_update(create_site: C
     site = create_site(commit)
     site.leave_canary()
     operator, pids = site.update_shardlift(agent=False), site.list_pids()
+    operator.wait_for(lambda task: (task["waits"] or {}).get("kind") == "approval")
     assert _UPDATE in operator.run(*_REJECT, code=3)
     assert site.list_pids() == pids
     site.update_agent()

@@ -166,7 +166,7 @@ class Sweep(ABC):
 
     def _assert_restored(self) -> None:
         books = self.books
-        asyncio.run(nothing_left(books.rack, [self.host]))
+        asyncio.run(nothing_left(books.rack, [self.host], recovered=True))
         assert versions_of(books) == [VERSION] * self.node_count
         assert books.call("HEAD", "/books").is_success
         assert not any(books.call("GET", "/_cluster/settings").json().values())
