@@ -131,3 +131,36 @@ def test_a_copy_without_enough_heap_proves_nothing(host: AgentShell) -> None:
         host.write(f"rehearsal/{name}", "Terminating due to java.lang.OutOfMemoryError: Java heap space\n")
     said = host.run(f"{HERE} seconds=9 heap_mib=640; explain_rehearsal")
     assert said.startswith("starts\tunknown\ncause\tthe copy of the node ran out of memory, with a heap of 640 MiB\n")
+
+
+_NEW_RELEASE = "home=$HOST/home format={}; mkdir -p $REHEARSAL/new$home/lib; is_side_by_side() {{ :; }};"
+
+
+@pytest.mark.parametrize(
+    ("kind", "error", "starts"),
+    [
+        ("deb", "NoSuchFileException: {}/home/ssl/node.pem", "unknown"),
+        ("archive", "NoSuchFileException: {}/home/ssl/node.pem", "no"),  # the next version has its own directory
+        ("deb", "NoSuchFileException: {}/home/ssl/absent.pem", "no"),
+        ("deb", "NoSuchFileException: {}/home/jdk/old.jar", "no"),
+        ("deb", "FileSystemException: /srv/audit: Read-only file system", "unknown"),
+    ],
+)
+def test_a_limit_of_the_sandbox_is_not_blamed_on_the_target(
+    host: AgentShell, kind: str, error: str, starts: str
+) -> None:
+    write(host, "home/ssl/node.pem", "home/jdk/old.jar")
+    host.write("rehearsal/errors", error.format(host.folder) + "\n")
+    assert host.run(f"{HERE} {_NEW_RELEASE.format(kind)} seconds=9; explain_rehearsal").startswith(
+        f"starts\t{starts}\n"
+    )
+
+
+def test_the_copy_gets_its_own_temporary_directories(host: AgentShell) -> None:
+    write(host, "home/tmp/x", "jna/x")
+    options = f"9-:-Djna.tmpdir={host.folder}/jna/\n#-Djava.io.tmpdir={host.folder}/b\n-Djava.io.tmpdir={host.folder}\n"
+    host.write("config/jvm.options", options)
+    script = "setting() { test $1 != ES_TMPDIR || echo $home/tmp; }; prefix=ES; bind_temporary_directories; echo $binds"
+    for kind, expected in (("deb", ["home/tmp", "jna"]), ("archive", ["jna"])):
+        binds = host.run(f"{HERE} {_NEW_RELEASE.format(kind)} {script}").split()
+        assert [bind.partition(":")[2] for bind in binds] == [f'"{host.folder}/{name}"' for name in expected]

@@ -44,6 +44,17 @@ sudo sed -i '/^path.data/c path.data: [/var/lib/elasticsearch, /var/lib/second]'
 sudo systemctl restart elasticsearch
 sudo -u elasticsearch touch /var/lib/second/nodes/0/notes.txt
 """
+_OWN_TEMPORARY_DIRECTORY = """
+set -e
+sudo install -d -o elasticsearch /usr/share/elasticsearch/tmp
+sudo sed -i 's,^ES_TMPDIR=.*,ES_TMPDIR=/usr/share/elasticsearch/tmp,' /etc/default/elasticsearch
+sudo systemctl restart elasticsearch
+"""
+_READ_ONLY_USR = """
+sudo mkdir -p /etc/systemd/system/elasticsearch.service.d
+printf '[Service]\\nProtectSystem=true\\n' | sudo tee /etc/systemd/system/elasticsearch.service.d/usr.conf
+sudo systemctl daemon-reload
+"""
 
 
 def rehearse(books: Books, home: Path) -> list[dict[str, str]]:
@@ -137,3 +148,15 @@ async def test_the_copy_of_one_of_three_masters_needs_no_master(rack: Rack) -> N
         bad = await start()
     assert (bad.starts, [word in bad.cause for word in REFUSED[books.engine][1]]) == (False, [True, True]), bad
     assert processes(books) == running
+
+
+async def test_a_temporary_directory_inside_the_installation(rack: Rack) -> None:
+    """Elastic advises this one if /tmp is mounted noexec."""
+    books = open_small_books(rack, "elasticsearch", 1)
+    rack.run("h1", _OWN_TEMPORARY_DIRECTORY)
+    async with one_start(books) as start:
+        good = await start()
+        rack.run("h1", _READ_ONLY_USR)
+        bad = await start()
+    assert good.starts, good
+    assert (bad.starts, "ReadWritePaths=/usr/share/elasticsearch/tmp" in bad.cause) == (False, True), bad

@@ -20,6 +20,7 @@ archive_list_files() { :; }
 archive_list_configuration() { :; }
 archive_unpackaged() { :; } # the next archive must have all plugins, or get them: see `complete_release`
 archive_is_held() { :; } # no package manager upgrades it
+archive_keeps_other_files() { ! is_side_by_side; }
 archive_inspect() { :; }
 archive_find_release() { :; }
 archive_is_intact() { is_installed; }

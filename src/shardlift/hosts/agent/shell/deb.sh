@@ -20,6 +20,7 @@ deb_unpackaged() { # one query for all files, because each is slow
     for file; do is_listed "$(readlink -f -- "$file")" "$owned" || printf '%s\n' "$file"; done
 }
 
+deb_keeps_other_files() { :; }
 deb_is_held() { test "$(dpkg-query -W -f '${db:Status-Want}' "$package" 2>/dev/null)" = hold; }
 
 deb_inspect() {

@@ -6,6 +6,7 @@
 #     list_configuration      print its configuration files, each with the digest of the packaged content
 #     unpackaged FILE ...     print those that the next release does not replace
 #     is_held                 whether automatic upgrades leave the engine alone
+#     keeps_other_files       whether an upgrade leaves the operator's files in the engine's directory where they are
 #     inspect                 report what is specific to the type
 #     read_default NAME       print a configuration file as `version` ships it
 #     unpack ROOT             extract the staged `version` below this directory, as it would be installed below /

@@ -60,6 +60,7 @@ start_rehearsal() { # yes|no FUNCTION that lays out the copy
     put start_limit "$(start_limit)"
     make_data_copies || rehearsed unknown "the agent cannot write to $REHEARSAL"
     bind_data_copies
+    bind_temporary_directories
     test "$1" = no || fill_data_copies
     heap_mib=$(copied_heap_mib)
     readlink /proc/self/ns/net >"$REHEARSAL/outside"
@@ -88,6 +89,33 @@ lay_out_copy() { # its release, its configuration with the files on standard inp
     copy_configuration || rehearsed unknown "the user $user cannot copy $conf"
     service=$(future_service)
     use_future_environment
+}
+
+is_hidden_for_real() { # PATH: whether the upgrade itself will remove it from the engine's directory
+    case $1 in "$home"/*) ! is_rollback && test -d "$REHEARSAL/new" && ! installation keeps_other_files ;; *) false ;; esac
+}
+
+temporary_directories() { # print those that the environment and the JVM options name, if the node will find them
+    {
+        setting "${prefix}_TMPDIR"
+        { setting "${prefix}_JAVA_OPTS" && as_engine find -L "$conf" -name '*.options' -type f -exec sed 's/#.*//' {} +; } |
+            tr ' ' '\n' | sed -nE 's/^([0-9-]+:)?-D(java\.io|jna)\.tmpdir=//p'
+    } 2>/dev/null | sed 's,/*$,,' | grep ^/ | grep -vxE '/tmp|/var/tmp|/dev/shm' | quotable_paths | sort -u |
+        while IFS= read -r each; do
+            ! as_engine test -d "$each" -a -w "$each" </dev/null || is_hidden_for_real "$each" || echo "$each"
+        done
+}
+
+bind_temporary_directory() { # DIRECTORY, unless it contains one of the node's other directories
+    for_each_path "$(printf '%s\n' "$home" "$conf" "$folders")" is_not_below "$1" || return 0
+    own=$REHEARSAL/temporary$((place += 1))
+    rm -rf "$own" && mkdir -m 700 "$own" && chown "$user:$group" "$own" && binds="$binds $own:\"$1\""
+}
+
+is_not_below() { case $1/ in "$2"/*) return 1 ;; esac } # PATH DIRECTORY
+
+bind_temporary_directories() { # give the copy its own: it can only read the node's, and the new release may hide them
+    place=0 && for_each_path "$(temporary_directories)" bind_temporary_directory
 }
 
 is_rehearsed() {
@@ -173,7 +201,11 @@ LEFT_OUT='ExecCondition ExecStartPre ExecStart ExecStartPost ExecReload ExecStop
 
 check_rights() { # The copy has folders of its own. So a shell in the very sandbox of the node tries the real ones.
     rights=shardlift-rehearsal-$$-rights.service
-    { printf '%s\n' "$folders" "$conf"; paths logs; paths repo; } | quotable_paths | while IFS= read -r folder; do
+    {
+        printf '%s\n' "$folders" "$conf" && paths logs
+        paths repo
+        temporary_directories | grep -vE '^(/var)?/tmp/|^/dev/shm/'
+    } | quotable_paths | while IFS= read -r folder; do
         ! as_engine test -w "$folder" || echo "test -w '$folder' || echo '$folder'"
     done >"$REHEARSAL/rights"
     {
@@ -354,6 +386,16 @@ refused_index() { # print the exception that names an index, with its causes: th
         END { print said }' "$REHEARSAL/errors"
 }
 
+hidden_file() { # print a path in the errors that the operator has added to the engine's directory
+    test -d "$REHEARSAL/new" || return 0
+    grep -aoE "$home/[A-Za-z0-9/_.@-]*[A-Za-z0-9_]" "$REHEARSAL/errors" | while IFS= read -r each; do
+        top=${each#"$home"/}
+        test ! -e "$REHEARSAL/new$home/${top%%/*}" && test ! -L "$REHEARSAL/new$home/${top%%/*}" || continue
+        ! printf '%s\n' "$PROGRAMS" | grep -qwF -e "${top%%/*}" || continue
+        ! as_engine test -e "$each" </dev/null || is_hidden_for_real "$each" || echo "$each"
+    done | head -n 1
+}
+
 explain_rehearsal() { # the copy did not open its ports: find the cause in what it printed
     ! grep -aqE 'ended with 137$' "$REHEARSAL/out" || rehearsed unknown "the kernel killed the copy of the node for its memory"
     ! grep -aqE 'java\.lang\.OutOfMemoryError' "$REHEARSAL/out" ||
@@ -361,6 +403,10 @@ explain_rehearsal() { # the copy did not open its ports: find the cause in what 
     lacks=$(sed -n 's/^no sandbox: //p' "$REHEARSAL/out")
     test -z "$lacks" || rehearsed unknown "systemd does not give the copy of the node $lacks, so it must not start"
     test "$seconds" -lt $REHEARSAL_SECONDS || rehearsed unknown "the copy of the node did not start within $seconds s"
+    cause=$(grep -am1 'Read-only file system' "$REHEARSAL/errors")
+    test -z "$cause" || rehearsed unknown "the sandbox does not let the copy of the node write to the host: $cause"
+    cause=$(hidden_file)
+    test -z "$cause" || rehearsed unknown "the sandbox hides $cause from the copy of the node; the upgrade keeps it"
     ! grep -aq CertificateExpiredException "$REHEARSAL/errors" || put tls failed
     cause=$(refused_index)
     test -z "$cause" || rehearsed no "$cause"

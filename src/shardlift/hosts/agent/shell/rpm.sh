@@ -21,6 +21,8 @@ rpm_unpackaged() {
     for file; do rpm_owner "$(readlink -f -- "$file")" >/dev/null || printf '%s\n' "$file"; done
 }
 
+rpm_keeps_other_files() { :; }
+
 # shellcheck disable=SC2086 # several files
 rpm_is_held() { grep -qsE "^([0-9]+:)?$package-|^name *= *\"$package\"" $VERSION_LOCKS; }
 

@@ -105,6 +105,7 @@ sandbox_start() { # MIB SECONDS yes|no FREE; yes: the node keeps the data of its
     lay_out_copy
     (cd "$SANDBOX/config" && as_engine rm -f "./$product.keystore")
     bind_data_copies
+    bind_temporary_directories
     sandbox_node >"$SANDBOX/node"
     { copied_unit && printf '%s\n' '[Service]' RuntimeMaxSec=infinity; } >"/run/systemd/system/$copy"
     # systemd has forgotten the unit of the last start, unless something still refers to it.
