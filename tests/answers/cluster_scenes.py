@@ -171,6 +171,8 @@ async def scene_settings(stage: Stage) -> None:
     engine = stage.upgrader
     await engine.put_setting("transient", EXCLUDE_NAME, "x,y")
     assert (await engine.settings()).transient == {EXCLUDE_NAME: "x,y"}
+    await engine.remove_archived_settings()
+    assert (await engine.settings()).transient == {EXCLUDE_NAME: "x,y"}
     await engine.put_setting("transient", EXCLUDE_NAME, None)
     found = await stage.reader.settings(defaults=True)
     assert (found.transient, found.persistent, found.effective(AWARE_OF)) == ({}, {}, "rack")

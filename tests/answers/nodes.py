@@ -8,9 +8,9 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 
-from shardlift.engine.roles import comparison_role, role_of, way_back_role
+from shardlift.engine.roles import comparison_role, restore_role, role_of, way_back_role
 from shardlift.model import EngineKind
-from tests.answers.recording import ADMIN, COMPARER, READER, RESTORER, UPGRADER, Facts
+from tests.answers.recording import ADMIN, COMPARER, MANAGER, READER, RESTORER, UPGRADER, Facts
 from tests.answers.stage import Running
 from tests.engine import secured
 from tests.engine.cluster import RealCluster, real_cluster
@@ -22,6 +22,7 @@ _WITH_REINDEX = ("opensearch:2.19.4", "elasticsearch:7.17.29")
 _OWN = {
     UPGRADER: ("upgrader", "Another-horse-5"),
     RESTORER: ("restorer", "A-third-horse-2"),
+    MANAGER: ("manager", "A-fourth-horse-6"),
     COMPARER: ("comparer", "The-last-horse-8"),
 }
 _LOGINS = {ADMIN: secured.ADMIN, READER: secured.LOGIN, **_OWN}
@@ -77,10 +78,11 @@ async def _secured(reference: str) -> AsyncIterator[Running]:
             add_reindex(engine, reference)
         if kind is EngineKind.ELASTICSEARCH:
             users = "".join(f"{user}:{secured.bcrypt(password)}\n" for user, password in _OWN.values())
-            holders = f"upgrades:{UPGRADER},{RESTORER}\ncompare:{COMPARER}\n"
+            holders = f"upgrades:{UPGRADER},{RESTORER},{MANAGER}\nrestore:{MANAGER}\ncompare:{COMPARER}\n"
             for name, lines in (("users", users), ("users_roles", holders)):
                 (config / name).write_text(f"{(config / name).read_text()}{lines}")
             roles = {"shardlift": role_of(kind), "upgrades": role, "compare": role_of(kind, samples=True)}
+            roles["restore"] = restore_role(kind)
             (config / "roles.yml").write_text("".join(f"{name}: {json.dumps(one)}\n" for name, one in roles.items()))
 
     with secured.secured_cluster(reference, count=2, before_start=before_start) as cluster:
@@ -89,7 +91,9 @@ async def _secured(reference: str) -> AsyncIterator[Running]:
             cluster.call("PUT", f"{api}/roles/upgrades", role).raise_for_status()
             cluster.call("PUT", f"{api}/roles/way_back", way_back_role(kind)).raise_for_status()
             cluster.call("PUT", f"{api}/roles/compare", comparison_role(kind)).raise_for_status()
+            cluster.call("PUT", f"{api}/roles/restore", restore_role(kind)).raise_for_status()
             held = {UPGRADER: ["upgrades"], RESTORER: ["upgrades", "way_back"], COMPARER: ["shardlift", "compare"]}
+            held[MANAGER] = [*held[RESTORER], "restore"]
             for by, roles in held.items():
                 login = {"password": _OWN[by][1], "opendistro_security_roles": roles}
                 cluster.call("PUT", f"{api}/internalusers/{by}", login).raise_for_status()

@@ -24,7 +24,8 @@ from tests.engine.cluster import shared_images
 DATA = Path(__file__).parent.parent / "data" / "answers"
 FOLDER = "/srv/test"  # stands for the folder of the nodes
 HOW = "record again with `PYTHONPATH=. .venv/bin/python tools/record_answers.py`"
-READER, UPGRADER, RESTORER, COMPARER, ADMIN = LOGINS = "reader", "upgrader", "restorer", "comparer", "admin"
+LOGINS = "reader", "upgrader", "restorer", "manager", "comparer", "admin"
+READER, UPGRADER, RESTORER, MANAGER, COMPARER, ADMIN = LOGINS
 
 
 @dataclass(frozen=True)

@@ -7,7 +7,9 @@ from typing import Any
 
 from shardlift.errors import EngineError
 from shardlift.model import EngineKind
+from shardlift.model.cluster_objects import ObjectKind
 from shardlift.model.restore import IndexRestore, NameKind, RestoreOrder
+from shardlift.planning.restoring.dependencies import creation_body
 from tests.answers.stage import Stage
 
 _UNPARSED = {"enabled": False}
@@ -157,3 +159,84 @@ async def scene_way_back_privileges(stage: Stage) -> None:
             "cluster:admin/snapshot/restore",
             "cluster:admin/repository/put",
         ]
+
+
+async def scene_objects(stage: Stage) -> None:
+    """What Shardlift reads of an object creates it again. The test archives have no scripts and no lifecycles."""
+    facts, objects = stage.facts, stage.manager.objects
+    typeless, fields = facts.since("7.0.0"), {"properties": {"code": {"type": "keyword"}}}
+    cheap: dict[str, object] = {"filter": {"match_all": {}}}
+    mappings = fields if typeless else {"_doc": fields}
+    bodies: dict[ObjectKind, dict[str, object]] = {
+        ObjectKind.INGEST_PIPELINE: {"processors": []},
+        ObjectKind.LEGACY_TEMPLATE: {"index_patterns": ["own-*"], "mappings": mappings, "aliases": {"all": cheap}},
+    }
+    if facts.since(None, "2.9.0"):
+        bodies[ObjectKind.SEARCH_PIPELINE] = {"request_processors": []}
+    if facts.since("7.8.0"):
+        own = {"settings": {"default_pipeline": "own", "number_of_replicas": 0}, "mappings": fields}
+        bodies[ObjectKind.COMPONENT_TEMPLATE] = {"template": own}
+        stream: dict[str, object] = {"data_stream": {}} if facts.since(None) else {}
+        bodies[ObjectKind.INDEX_TEMPLATE] = {"index_patterns": ["events"], "composed_of": ["own"], **stream}
+    for kind, body in bodies.items():
+        await stage.do(f"PUT {kind.path.format('own')}", body)
+    await stage.index("logs-1", {"default_pipeline": "own"}, aliases={"logs": {"is_write_index": True}, "some": cheap})
+    await stage.do("POST logs/_rollover", {"settings": {"number_of_replicas": 0}})
+    if facts.since(None):
+        await stage.do("PUT _data_stream/events")
+    await stage.calm()
+
+    saved, limited = await objects.read(facts.engine), await stage.upgrader.objects.read(facts.engine)
+    await _delete_own(stage, [*bodies])
+    for kind in bodies:
+        await objects.create(kind, "own", creation_body(kind, saved.of_kind(kind)["own"], typeless=typeless))
+    twice = await _refusal(objects.create(ObjectKind.LEGACY_TEMPLATE, "own", {"index_patterns": ["other"]}))
+    await objects.update_aliases([{"add": {"index": "logs-000002", "alias": "some", **cheap}}])
+    again = await objects.read(facts.engine)
+    await _delete_own(stage, [*bodies])
+
+    assert {kind: again.of_kind(kind)["own"] for kind in bodies} == {
+        kind: saved.of_kind(kind)["own"] for kind in bodies
+    }
+    assert (twice and twice.status, "already exists" in str(twice)) == (400, True)
+    assert saved.aliases["logs-1"] == {"logs": {"is_write_index": False}, "some": cheap}
+    assert again.members("some") == {"logs-1": cheap, "logs-000002": cheap}
+    assert saved.data_streams == ({"events": (".ds-events-000001",)} if facts.since(None) else {})
+    links = saved.indices["logs-1"]
+    assert (links.settings["index.default_pipeline"], "index.creation_date" in links.settings) == ("own", True)
+    assert (links.rolled_over_ms is not None) == typeless
+    assert (saved.unreadable, limited.unreadable) == ((), ("alias definitions",) if facts.secured else ())
+    assert limited.aliases["logs-1"].keys() == {"logs", "some"}
+
+
+async def _delete_own(stage: Stage, kinds: list[ObjectKind]) -> None:
+    if stage.facts.since(None):
+        await stage.do("DELETE _data_stream/*")
+    await stage.do("PUT logs-1/_settings", {"index.default_pipeline": None})
+    for kind in reversed(kinds):
+        await stage.do(f"DELETE {kind.path.format('own')}")
+
+
+async def scene_replacing_restore(stage: Stage) -> None:
+    """A safety snapshot, and a restore over a closed index."""
+    engine = stage.manager
+    await stage.index("books", {}, pages=1)
+    await _saved(stage)
+    for name, indices in (("safety", "books"), ("unused", "b*")):
+        await engine.take_snapshot("own", name, indices, partial=name == "safety")
+        await stage.until(f"_snapshot/own/{name}", lambda found: found["snapshots"][0]["state"] == "SUCCESS")
+        await stage.until("_snapshot/_status", lambda found: not found["snapshots"])
+    await engine.delete_snapshot("own", "unused")
+    contents = await engine.restores.contents("own", "safety")
+    await engine.indices.put_settings("books", {"index.refresh_interval": "9s"})
+    kinds = []
+    for closed in (True, False, True):
+        await engine.restores.set_closed("books", closed=closed)
+        await stage.calm()
+        kinds.append((await engine.restores.names())["books"])
+    await engine.restores.begin(RestoreOrder("own", "all", ("books",)))
+    await stage.until("_cluster/state/customs,routing_table", _has_ended)
+
+    assert ("books" in contents.indices, contents.failures, contents.global_state) == (True, (), True)
+    assert kinds == [NameKind.CLOSED, NameKind.INDEX, NameKind.CLOSED]
+    assert (await engine.restores.names())["books"] is NameKind.INDEX

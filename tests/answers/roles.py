@@ -6,19 +6,14 @@ import json
 from collections.abc import Iterable
 from http import HTTPStatus
 
-from tests.answers.recording import ADMIN, RESTORER, Exchange
+from tests.answers.recording import ADMIN, MANAGER, RESTORER, Exchange
 
 # The calls that no printed role allows, by what needs them. docs/connect.md says so.
 BEYOND = {
-    "`snapshot create` and `snapshot delete`": {
-        "snapshots.add_repository_call",
-        "snapshots.delete_snapshot_call",
-        "snapshots.matching_call",
-        "snapshots.take_snapshot_call",
-    },
+    "the repository of a local cluster": {"snapshots.add_repository_call"},
     "`reindex`": {
-        *("calls.index", "calls.marked_indices", "calls.create_index", "calls.delete_index", "calls.update_aliases"),
-        *("calls.put_index_settings", "calls.block_writes", "calls.WRITE_TASKS", "calls.refresh", "calls.count"),
+        *("calls.index", "calls.marked_indices", "calls.create_index", "calls.delete_index"),
+        *("calls.block_writes", "calls.WRITE_TASKS", "calls.refresh", "calls.count"),
         *("calls.reindex", "calls.REINDEX_TASKS", "calls.reindex_task", "calls.reindex_slices"),
         *("calls.rethrottle", "calls.cancel_task"),
         *("calls.first_page", "calls.next_page", "calls.create_documents"),
@@ -32,6 +27,7 @@ _EXPECTED = (
     "DELETE /_snapshot/%23",  # it only asks for a privilege
 )
 _ONLY_RESTORER = ("POST /_snapshot/own/all/_restore", "PUT /_snapshot/own?")  # a scene shows that others may not
+_ONLY_MANAGER = ("GET /_alias",)  # a restore reports that it was refused
 
 
 def refusals(found: Iterable[Exchange]) -> list[str]:
@@ -40,6 +36,7 @@ def refusals(found: Iterable[Exchange]) -> list[str]:
         f"{one.by}: {one.request}: {json.dumps(one.answer)}"
         for one in found
         if one.by != ADMIN and not one.request.startswith(_EXPECTED)
+        if one.by == MANAGER or not one.request.startswith(_ONLY_MANAGER)
         if one.by == RESTORER or not one.request.startswith(_ONLY_RESTORER)
         if one.status in {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN} or "security_exception" in str(one.answer)
     ]

@@ -2,7 +2,7 @@
 
 The same code runs on real nodes, where it is recorded, and in `make test` on the recorded answers. Use the weakest
 login with which Shardlift makes the call: `reader` for `check URL`, `upgrader` for tasks, `restorer` for the ways
-back, `comparer` for samples, else `admin`.
+back, `manager` for the role shardlift_restore, `comparer` for samples, else `admin`.
 """
 
 from __future__ import annotations

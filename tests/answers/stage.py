@@ -27,6 +27,7 @@ from tests.answers.recording import (
     ADMIN,
     COMPARER,
     LOGINS,
+    MANAGER,
     READER,
     RESTORER,
     UPGRADER,
@@ -43,7 +44,7 @@ _WAIT_S = 90
 
 
 class Stage:
-    """Shardlift's client with five logins: the printed roles, and an administrator.
+    """Shardlift's client with six logins: the printed roles, and an administrator.
 
     The methods bring the cluster into a state. Here they do nothing, because the answers are known.
     """
@@ -53,9 +54,10 @@ class Stage:
         self.transports = transports
         self.reader, self.upgrader, self.admin = (RestEngine(transports[by]) for by in (READER, UPGRADER, ADMIN))
         self.restorer, self.comparer = RestEngine(transports[RESTORER]), RestEngine(transports[COMPARER])
+        self.manager = RestEngine(transports[MANAGER])
 
     async def close(self) -> None:
-        for engine in (self.reader, self.upgrader, self.restorer, self.comparer, self.admin):
+        for engine in (self.reader, self.upgrader, self.restorer, self.manager, self.comparer, self.admin):
             await engine.close()
 
     async def do(self, request: str, body: object = None) -> None:

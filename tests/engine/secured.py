@@ -177,12 +177,14 @@ def _configure(node: SecuredNode, engine: Path, names: list[str], addresses: lis
     (node.home / "logs").mkdir()
     shutil.copytree(engine.parent / "certs", config / "certs", ignore=shutil.ignore_patterns("admin.*", "ca.key"))
     first = "cluster.initial_cluster_manager_nodes" if is_opensearch else "cluster.initial_master_nodes"
+    discovery = {"discovery.seed_hosts": f"[{', '.join(addresses)}]", first: f"[{', '.join(names)}]"}
+    if engine.name.startswith("6."):
+        discovery = {"discovery.zen.ping.unicast.hosts": discovery["discovery.seed_hosts"]}
     lines = {
         "cluster.name": "books",
         "node.name": node.name,
         "network.host": node.address,
-        "discovery.seed_hosts": f"[{', '.join(addresses)}]",
-        first: f"[{', '.join(names)}]",
+        **discovery,
         "path.data": node.home / "data",
         "path.logs": node.home / "logs",
         **(_opensearch_lines(node) if is_opensearch else _elasticsearch_lines(node)),
@@ -227,7 +229,7 @@ def start(node: SecuredNode) -> None:
     prefix = {"opensearch": "OPENSEARCH", "elasticsearch": "ES"}[kind]
     environment = {
         "PATH": "/usr/bin:/bin",
-        f"{prefix}_JAVA_HOME": str(engine / "jdk"),
+        "JAVA_HOME" if engine.name.startswith("6.") else f"{prefix}_JAVA_HOME": str(engine / "jdk"),
         f"{prefix}_PATH_CONF": str(node.home / "config"),
         f"{prefix}_JAVA_OPTS": "-Xms512m -Xmx512m -XX:TieredStopAtLevel=1",
     }
@@ -293,10 +295,12 @@ def secured_cluster(
     count: int = 3,
     upgrades: bool = False,
     before_start: Callable[[SecuredNode], None] = lambda _node: None,
+    unpack: Callable[[str, Path], Path] = unpack,
 ) -> Iterator[SecuredCluster]:
     """Boot the cluster, with the users ADMIN and LOGIN. In the end, its processes and files are gone.
 
     `upgrades`: LOGIN may upgrade it, and not only read. `before_start`: may change the files of each node.
+    `unpack`: provides the engine.
     """
     needs.root()  # the nodes run as another user
     folder = Path(tempfile.mkdtemp(prefix="shardlift-secured-"))

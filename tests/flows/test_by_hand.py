@@ -246,3 +246,15 @@ async def test_an_abort_ends_the_wait_for_a_node_that_nobody_can_start(lab: Lab)
     ended = await lab.task(task)
     assert (ended.status, "an operator aborted the task while" in str(ended.fail_message)) == (TaskStatus.FAILED, True)
     assert not lab.world.persistent
+
+
+async def test_a_node_that_rejoins_with_an_empty_data_path_is_reported(lab: Lab) -> None:
+    task = await lab.submit(Strategy.AUTO, policy=BY_HAND)
+    first, second, _ = task.total
+    async with lab.driven():
+        assert (await lab.until_blocked(task, f"on {first}")).warnings == ()
+        await Person(lab).stop(first)
+        lab.world.nodes[first].node_id = "a-new-id"
+        await Person(lab).upgrade(first)
+        (warning,) = (await lab.until_blocked(task, f"on {second}")).warnings
+    assert warning.startswith(f"{first} rejoined without its data")

@@ -9,11 +9,24 @@ import pytest
 
 from shardlift.errors import DriverError, RefusedError
 from shardlift.execution.executor import Event
-from shardlift.model import HookKind, Policy, Strategy, SubStep, Task, TaskKind, TaskStatus, TrafficHook, WaitKind
+from shardlift.model import (
+    HookKind,
+    Policy,
+    StepStatus,
+    Strategy,
+    SubStep,
+    Task,
+    TaskKind,
+    TaskStatus,
+    TrafficHook,
+    WaitKind,
+)
 from shardlift.model.downtime import back_at, down_since, downtime_s
 from shardlift.model.requests import RestartRequest
 from shardlift.store.codec import plan_from, plan_to_json
 from shardlift.store.store import set_policy
+from shardlift.summary import standings
+from shardlift.summary.facts import users
 from tests.flows.test_by_hand import Person
 from tests.support.clusters.worlds import NEW, OLD, Lab, once, open_lab
 
@@ -221,3 +234,27 @@ async def test_a_program_stops_all_nodes_before_it_starts_one(lab: Lab, tmp_path
             await lab.clock.sleep(1)
     await lab.assert_success(task.id)
     assert (lines[:2], sorted(lines[2:])) == ([f"stop {DATA}", f"stop {MASTER}"], [f"start {MASTER}", f"start {DATA}"])
+
+
+async def test_a_node_that_returns_without_its_data_is_reported_immediately(lab: Lab) -> None:
+    await lab.service.snapshots.create(lab.cluster, "before")
+    await lab.clock.sleep(600)
+    task, person = await submit(lab, Policy(downtime=True, by_hand=True)), Person(lab)
+    async with lab.driven():
+        for name in (DATA, MASTER):
+            await lab.until_blocked(task, f"you: on {name}")
+            await person.stop(name)
+        lab.world.nodes[DATA].stray = True
+        await person.upgrade(DATA)
+        await lab.until_blocked(task, "started without its data")
+        standing = await standings.of_cluster(lab.service, await lab.service.cluster(lab.cluster.id))
+        assert "their writes to it will be lost" in users(standing).why
+
+
+async def test_a_stray_node_fails_the_rejoin_without_waiting_for_the_timeout(lab: Lab) -> None:
+    task = await submit(lab)
+    lab.world.nodes[DATA].stray = True
+    await lab.drive()
+    row = next(row for row in (await lab.task(task)).steps if row.status is StepStatus.FAILED)
+    assert "started without its data" in row.desc
+    assert "did not join" not in row.desc

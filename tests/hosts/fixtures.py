@@ -14,6 +14,7 @@ import pytest
 from tests.hosts.books import HOSTS, Books, open_books
 from tests.hosts.earlier_releases import install_earlier_releases
 from tests.hosts.fake_cluster import create_fake_cluster
+from tests.hosts.full_cluster import full_debs
 from tests.hosts.packages import fakes, prepare_all
 from tests.hosts.rack import Rack, own_rack, temporary_rack
 from tests.hosts.shop import patch_release
@@ -27,6 +28,7 @@ def running_rack(*, full: bool = True) -> Iterator[Rack]:
     """Three running hosts. This process is on their network. `full`: with all packages, and with SPARE."""
     needs.root()
     fakes()  # the network of the hosts leads nowhere, so nothing can be downloaded there
+    full_debs()
     if full:
         prepare_all()
         patch_release()

@@ -271,7 +271,7 @@ def _lay_out(made: Package, fill: Fill, root: Path) -> None:
         shutil.rmtree(home / link, ignore_errors=True)
         if made.is_opensearch:
             (home / link).symlink_to(f"/var/{below}/{name}")
-    if not (home / "jdk").is_symlink():
+    if not (home / "jdk").is_symlink() and not (home / "jdk").exists():
         (home / "jdk").symlink_to("/srv/share/jdk")
     for file in (config / f"{name}.yml", config / "jvm.options", home / f"bin/{name}-env"):
         _write(file, made.adapted(file.read_text()), file.stat().st_mode)

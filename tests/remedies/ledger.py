@@ -37,6 +37,11 @@ _UNIT = f"{_HOSTS}test_a_unit_that_would_not_start_does_afterwards"
 _MODULE = "the archives for tests lack the module {}"
 _AGENT = "long/hosts/test_agent.py::"
 _REBUILD = "long/engines/test_reindexing.py::test_the_remedies_of_a_taken_name_and_of_a_block_that_stays"
+_ARCHIVED = f"{_REAL}test_the_printed_requests_remove_archived_cluster_settings"
+_RESTORES, _NO_ISM = "long/engines/test_application_restores.py::", "ISM, of which no build is available"
+_DELETED = f"{_RESTORES}test_deleted_indices_return_with_only_what_they_need"
+_DAMAGED = f"{_RESTORES}test_a_damaged_index_is_replaced_after_a_safety_snapshot"
+_ILM = f"{_RESTORES}test_ilm_is_suspended_only_where_it_would_delete"
 
 LEDGER: dict[str, Tried | Untried] = {
     # Requests of rules
@@ -50,11 +55,11 @@ LEDGER: dict[str, Tried | Untried] = {
     "cluster_state._surplus_replicas": Tried(1),
     "downtime.no_transient_settings": Tried(1, _DOWNTIME),
     "hosts._rebuild": Tried(2, _RUNBOOK),
+    "archived_settings.no_archived_settings": Tried(2, _ARCHIVED),
+    "archived_settings.remove_all_archived": Tried(1, _ARCHIVED),
     "leftovers.allocation_enabled": Tried(2),
-    "leftovers.archived_removal": Tried(1, _UPGRADED),
     "leftovers.cluster_writable": Tried(2, but="the move to a remote store, which needs a repository in the files"),
     "leftovers.foreign_excludes": Tried(2),
-    "leftovers.no_archived_settings": Tried(2, _UPGRADED),
     "leftovers.removal": Tried(1),
     "leftovers.voting_exclusions_clean": Tried(1),
     "placement.closed_indices_replicated": Tried(2, _OLD, but="the deletion"),
@@ -101,8 +106,21 @@ LEDGER: dict[str, Tried | Untried] = {
     "runbook._restore": Tried(1, _RUNBOOK),
     "runbook._upgrade": Tried(4, _RUNBOOK, but="a name with a comma"),
     "runbook._upgrade_modes": Untried(1, _MODULE.format("x-pack-ml")),
+    "runbook._with_archived_removed": Tried(1, _ARCHIVED),
     "runbook._with_downtime": Tried(3, _DOWNTIME),
-    "undo_log.__init__": Tried(1, _UPGRADED),
+    "undo_log.__init__": Tried(1, _ARCHIVED),
+    # Requests of restores
+    "aliases.as_request": Tried(
+        1, f"{_RESTORES}test_without_the_new_role_a_restore_succeeds_and_reports_what_it_skipped"
+    ),
+    "lifecycle.resume_request": Tried(2, _ILM, but=_NO_ISM),
+    "lifecycle.suspend_request": Tried(3, _ILM, but=_NO_ISM),
+    "remedies.detached": Tried(
+        2, f"{_RESTORES}test_backing_indices_are_replaced_inside_their_data_stream", but="Elasticsearch's data streams"
+    ),
+    "remedies.no_stream_template": Tried(1, _DELETED),
+    "restore_overwrite._readable_indices": Tried(1, _DAMAGED),
+    "restore_overwrite.closed": Tried(1, _DAMAGED, but="a cluster that refuses to reopen the index"),
     # Commands on hosts
     "by_hand._deb": Tried(2, _LINE),
     "by_hand._downloads": Tried(1, _LINE, but="the download of a plugin, because the test hosts reach no vendor"),

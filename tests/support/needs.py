@@ -89,6 +89,14 @@ def chromium() -> str:
     return _browser()
 
 
+def micromamba() -> str:
+    """Return the installer for conda-forge, which has the modules of OpenSearch and complete JDKs."""
+    __tracebackhide__ = True
+    if (found := _on_path("micromamba")()) is None:
+        _missing("micromamba", "install it from its releases, into a directory of PATH")
+    return str(found)
+
+
 def root() -> None:
     __tracebackhide__ = True
     if os.geteuid() != 0:

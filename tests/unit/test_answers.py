@@ -21,15 +21,26 @@ from tests.answers.scenes import SCENES
 from tests.answers.stage import replayed
 
 ES, OS = EngineKind.ELASTICSEARCH, EngineKind.OPENSEARCH
+# No build of ISM is available. test_restore_lifecycle.py has responses as these classes write them.
+ISM_CLASSES = {
+    "cluster_objects.ISM_MANAGED": "RestExplainAction",
+    "cluster_objects.ism_managed": "ExplainResponse",
+    "cluster_objects.ism_assignment_call": "RestAddPolicyAction, RestRemovePolicyAction",
+    "cluster_objects.ism_failure": "ISMStatusResponse",
+}
 # Calls and parsers for what only one engine has.
 ONLY = {
     ES: {
         *("calls.JOBS", "calls.exclude_from_voting_first", "readiness.AGENTS", "readiness.agents_of"),
         *("readiness.CERTIFICATES", "readiness.expiry_of"),
         *("readiness.DEPRECATIONS", "readiness.deprecations", "readiness._deprecation"),
+        *("readiness.DEPRECATIONS_6", "readiness.deprecations_of_6"),
         *("restores.PRIVILEGES", "restores.unprivileged"),
     },
-    OS: {"readiness.SECURITY", "readiness.is_old_security", "restores.MAY_DELETE", "restores.forbidden"},
+    OS: {
+        *("readiness.SECURITY", "readiness.is_old_security", "restores.MAY_DELETE", "restores.forbidden"),
+        *("cluster_objects.ISM_POLICIES", "cluster_objects.ism_policies", *ISM_CLASSES),
+    },
 }
 # Calls and parsers for what Elasticsearch has, but none of its test archives.
 CLASSES = {
@@ -39,6 +50,7 @@ CLASSES = {
     "calls.modify_data_stream": "DataStreamAction",
     "readiness.deprecations": "DeprecationInfoAction.Response",
     "readiness._deprecation": "DeprecationIssue",
+    "readiness.deprecations_of_6": "DeprecationInfoAction.Response; long/engines/test_application_restores.py runs it",
 }
 # Fields that no recorded answer has.
 FIELDS = {
@@ -46,6 +58,11 @@ FIELDS = {
     "index.version.compatibility": "IndexMetadata",
     "node_shutdown": "NodesShutdownMetadata",
     "upgrade_mode": "MlMetadata, TransformMetadata",
+    "data_stream_aliases": "DataStreamMetadata",
+    "stored_scripts": "ScriptMetadata; long/engines/test_application_restores.py reads real ones",
+    **dict.fromkeys(("index_lifecycle", "policies", "policy"), "IndexLifecycleMetadata; the same test"),
+    "policy_id": "ExplainResponse of ISM",
+    "failed_indices": "ISMStatusResponse",
     "reindex_required": "IndexDeprecationChecker",
     **dict.fromkeys(
         ("level", "url", "resolve_during_rolling_upgrade", "actions", "action_type", "objects"),
@@ -90,11 +107,12 @@ async def test_each_call_and_each_parser_has_real_answers_and_each_call_a_role(e
     met, calls = await _met(engine), code.all_calls()
     theirs = ONLY[OS if engine is ES else ES]
     unmet = (calls | code.parsers().keys()) - met.names - theirs
-    listed = set(CLASSES) if engine is ES else set()
+    listed = set(CLASSES if engine is ES else ISM_CLASSES)
     assert unmet <= listed, f"let a scene in tests/answers use them, and {HOW}; or name their class in CLASSES"
     assert (listed | theirs) & met.names == set(), "these have real answers now"
     beyond = set().union(*BEYOND.values())
-    without_role = (calls & met.names) - met.by_role - beyond
+    # The recorded Elasticsearch 6.8 has no security. long/engines/test_application_restores.py uses the role there.
+    without_role = (calls & met.names) - met.by_role - beyond - {"readiness.DEPRECATIONS_6"}
     assert without_role == set(), "send them as `reader` or `upgrader`, or add them to BEYOND and to the manual"
     assert beyond & met.by_role == set()
     assert beyond | listed | theirs <= calls | code.parsers().keys(), "these no longer exist"

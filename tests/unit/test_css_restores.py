@@ -74,3 +74,15 @@ async def test_the_page_keeps_a_refused_form_and_shows_the_restore_on_its_target
         begun = await client.post("/clusters/books/restore", data=form | {"rename": "old-*"})
         assert begun.headers["location"] == f"/clusters/{spare.id}/snapshots"
         assert "1 index from the snapshot saved. old-index-1." in (await client.get(begun.headers["location"])).text
+
+
+async def test_an_administrator_replaces_an_index_through_css(world: World) -> None:
+    path = world.path(f"{TAKE}/{(await taken(world, 'saved'))['id']}/restore")
+    world.mine = await world.service.keys.create(world.mine.project_id, administrator=True)
+    answer = await world.call("POST", path, body={"target_cluster": world.cluster.id, "replace_exist_indices": "true"})
+    assert (answer.status_code, answer.content) == (201, b"")
+    backups = (await world.call("GET", world.path(LIST))).json()["backups"]
+    assert [(one["name"].partition("-")[0], bool(one["restoreStatus"])) for one in backups] == [
+        ("before", False),
+        ("saved", True),
+    ]

@@ -10,10 +10,11 @@ import pytest
 
 from shardlift.errors import RefusedError, UsageError
 from shardlift.model import EngineKind, NodeSeen, SnapshotSeen, SnapshotState, Version
-from shardlift.model.restore import Contents, NameKind
+from shardlift.model.cluster_objects import ClusterObjects
+from shardlift.model.restore import Contents, NameKind, RestoreOptions
 from shardlift.model.values import WrongValueError
 from shardlift.model.values.renaming import Renaming
-from shardlift.planning.restore import RestorePlan, plan_restore, require_readable
+from shardlift.planning.restore import RestoreContext, RestorePlan, plan_restore, require_readable
 
 LOGS = (".ds-logs-2026.01.05-000001", ".rebuilt-8-ds-logs-2026.01.06-000002")
 INDICES = ("books", "films", ".security-7", ".kibana_1", ".ds-logs-7-000001", ".ds-ilm-history-5-000001", *LOGS)
@@ -128,3 +129,73 @@ def test_no_node_may_be_older_than_the_snapshot(taken_by: str, runs: str, readab
     else:
         with pytest.raises(RefusedError, match="cannot read it"):
             require_readable(snapshot, "books", nodes)
+
+
+REPLACE = RestoreContext(RestoreOptions(replace=True))
+FEATURES = replace(ALL, feature_states={"kibana": (".kibana_1",), "security": (".security-7",), "tasks": (".tasks",)})
+
+
+def test_system_indices_return_when_they_are_named() -> None:
+    assert planned(".kibana*").names == (".kibana_1",)
+    assert planned(".kibana_1", "old*").indices == {".kibana_1": "old.kibana_1"}
+    assert planned("books,.*").names == ("books",)
+    live = plan_restore(ALL, "books,.kibana*", Renaming(), {".kibana_1": NameKind.INDEX})
+    assert (live.names, live.left_out) == (("books",), (".kibana_1",))
+    assert not plan_restore(ALL, ".kibana_1", Renaming(), {".kibana": NameKind.ALIAS}).aliases
+
+
+def test_todays_audit_log_does_not_hold_up_a_restore() -> None:
+    log = "security-auditlog-2026.01.05"
+    contents = Contents(("books", log))
+    assert plan_restore(contents, "", Renaming(), {log: NameKind.INDEX}).left_out == (log,)
+    assert log in plan_restore(contents, "", Renaming(), {}).names
+    with pytest.raises(RefusedError):
+        plan_restore(contents, f"books,{log}", Renaming(), {log: NameKind.INDEX})
+
+
+def test_elasticsearch_8_restores_kibana_as_a_feature_state() -> None:
+    context, live = RestoreContext(features_only=True), {".kibana_8.19.0_001": NameKind.INDEX}
+    plan = plan_restore(FEATURES, ".kibana*", Renaming(), {}, context)
+    assert (plan.names, plan.feature_states, [*plan.indices], plan.overwrites) == ((), ("kibana",), [".kibana_1"], True)
+    with pytest.raises(RefusedError, match="kibana_8"):
+        plan_restore(FEATURES, ".kibana*", Renaming(), live, context)
+    with pytest.raises(UsageError, match="only under their own names"):
+        plan_restore(FEATURES, ".kibana*", Renaming.of_template("old*"), {}, context)
+
+
+def test_the_security_feature_state_must_be_named() -> None:
+    def features(**options: object) -> tuple[str, ...]:
+        return plan_restore(FEATURES, "-*", Renaming(), {}, RestoreContext(RestoreOptions(**options))).feature_states
+
+    assert features(global_state=True) == ("kibana", "tasks")
+    assert features(global_state=True, feature_states=("security",)) == ("security",)
+    with pytest.raises(UsageError, match="no feature state fleet"):
+        features(feature_states=("fleet",))
+
+
+def test_replace_overwrites_indices_but_no_alias() -> None:
+    plan = plan_restore(ALL, "books,films", Renaming(), {"books": NameKind.CLOSED}, REPLACE)
+    assert (plan.replaced, plan.aliases) == (("books",), False)
+    with pytest.raises(RefusedError, match="books is an alias"):
+        plan_restore(ALL, "books", Renaming(), {"books": NameKind.ALIAS}, REPLACE)
+
+
+def test_an_existing_data_stream_gets_its_backing_indices_back() -> None:
+    first, second, third = (f".ds-logs-00000{number}" for number in (1, 2, 3))
+    contents = Contents((first, second), ("logs",))
+
+    def restore(wanted: str, *members: str) -> RestorePlan:
+        taken = {"logs": NameKind.DATA_STREAM} | dict.fromkeys(members, NameKind.INDEX)
+        return plan_restore(contents, wanted, Renaming(), taken, replace(REPLACE, streams={"logs": members}))
+
+    assert restore(first, first, second).names == (first,)
+    plan = restore("logs", second, third)
+    assert (plan.names, plan.replaced, plan.detached) == ((first, second), (second,), {first: "logs"})
+    with pytest.raises(RefusedError, match="was created again"):
+        restore("logs", first)
+
+
+def test_saved_aliases_decide_whether_the_engine_restores_them() -> None:
+    context = RestoreContext(saved=ClusterObjects(aliases={"books": {"shelf": {}}}))
+    assert plan_restore(ALL, "books", Renaming(), {"logs": NameKind.ALIAS}, context).aliases
+    assert not plan_restore(ALL, "books", Renaming(), {"shelf": NameKind.ALIAS}, context).aliases

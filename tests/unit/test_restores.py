@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
+from sqlalchemy import select
 
-from shardlift.errors import BusyError, EngineError, RefusedError
+from shardlift.access.rights import Level, calling
+from shardlift.errors import BusyError, EngineError, NotPermittedError, RefusedError, UsageError
+from shardlift.model.restore import RestoreOptions
 from shardlift.model.values.renaming import Renaming
+from shardlift.store.encryption import key_id_of
+from shardlift.store.tables import snapshot_objects
 from shardlift.summary.of_restore import of_restore
+from shardlift.work.admission import Patience
 from shardlift.work.restores import Begun, Standing
 from tests.support.clusters.worlds import Lab, open_lab
 
@@ -99,3 +107,82 @@ async def test_a_restore_waits_for_its_snapshot_and_for_a_task(lab: Lab) -> None
     with pytest.raises(BusyError, match="is busy"):
         await restore(lab, "copy")
     assert "copy" not in lab.world.indices
+
+
+async def replace_index(lab: Lab, confirm: str = "lab-1", patience: Patience | None = None) -> Begun:
+    options = RestoreOptions(replace=True, confirm=confirm)
+    return await lab.service.restores.begin(
+        lab.cluster, "saved", renaming=Renaming(), options=options, patience=patience
+    )
+
+
+async def test_replacing_needs_an_administrator_and_a_confirmation(lab: Lab) -> None:
+    (name,) = lab.world.indices
+    with calling(Level.PROJECT), pytest.raises(NotPermittedError):
+        await replace_index(lab)
+    with pytest.raises(UsageError, match=f"replaces this in lab-1: the documents in {name}"):
+        await replace_index(lab, confirm="")
+    assert [*lab.world.snapshots] == ["saved"]
+
+    newest = lab.world.shards[name, 0].acknowledged
+    begun = await replace_index(lab)
+    assert (await standing(lab)).status == "SUCCESS"
+    assert lab.world.saved_indices[begun.safety_snapshot][name].documents[0] == newest
+    assert (lab.world.shards[name, 0].acknowledged, lab.world.indices[name].aliases) == (newest - 1, {"shelf": {}})
+
+
+async def test_a_slow_safety_snapshot_replaces_nothing(lab: Lab) -> None:
+    with pytest.raises(BusyError, match="nothing was replaced"):
+        await replace_index(lab, patience=Patience(0))
+    assert (lab.world.restores, any(one.closed for one in lab.world.indices.values())) == ({}, False)
+
+
+@pytest.mark.parametrize("when", ["before", "after"])
+@pytest.mark.parametrize("call", ["take_snapshot", "close_index", "begin_restore"])
+async def test_no_failure_leaves_the_index_closed(lab: Lab, when: str, call: str) -> None:
+    def fail(now: str, what: str, _where: str) -> None:
+        if (now, what) == (when, call):
+            raise EngineError("no node could answer")
+
+    lab.fault = fail
+    with nullcontext() if (when, call) == ("after", "begin_restore") else pytest.raises(EngineError):
+        await replace_index(lab)
+    assert [one.closed for one in lab.world.indices.values()] == [False]
+
+
+async def test_ctrl_c_after_the_close_lets_the_restore_start(lab: Lab) -> None:
+    def interrupt(now: str, what: str, _where: str) -> None:
+        if (now, what) == ("after", "close_index"):
+            running.cancel()
+
+    lab.fault, running = interrupt, asyncio.current_task()
+    with pytest.raises(asyncio.CancelledError):
+        await replace_index(lab)
+    running.uncancel()
+    assert (await standing(lab)).status == "SUCCESS"
+
+
+async def test_an_unrelated_alias_does_not_stop_the_others(lab: Lab) -> None:
+    (name,) = lab.world.indices
+    await restore(lab, "copy")
+    lab.world.indices["copy"].aliases["logs"] = {}
+    lab.world.delete_index(name)
+    assert (await restore(lab)).has_aliases
+    assert [*lab.world.indices[name].aliases] == ["shelf"]
+
+
+async def test_saved_objects_are_encrypted_survive_a_key_rotation_and_go_with_their_snapshot(lab: Lab) -> None:
+    async def stored() -> list[str]:
+        async with lab.service.store.database.read() as connection:
+            return list(await connection.scalars(select(snapshot_objects.c.encrypted)))
+
+    (before,) = await stored()
+    keys = lab.service.keys._store
+    keys.encryption.begin_rotation()
+    await keys.reencrypt()
+    keys.encryption.end_rotation()
+    (after,) = await stored()
+    assert key_id_of(before) not in {None, key_id_of(after)}
+    assert (await restore(lab, "copy")).report.warnings == ()
+    await lab.service.snapshots.delete(lab.cluster, "saved")
+    assert await stored() == []

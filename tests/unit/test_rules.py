@@ -160,6 +160,11 @@ WARNS: dict[str, RuleInput] = {
     "others_in_order": rule_input(readiness=Readiness(), indices=(index(), index(".kibana_1"))),
     "wazuh_supported": rule_input(nodes=tuple(member(name, home="/usr/share/wazuh-indexer") for name in NAMES)),
     "graylog_supported": rule_input(indices=(index(), index("graylog_0"))),
+    "write_clients_supported": rule_input(
+        nodes=tuple(member(name, "1.3.20") for name in NAMES),
+        image=replace(NEW, version=Version(2, 19, 4)),
+        indices=(index("filebeat-7.12.1", created_on=Version(1, 3, 20)), index(created_on=Version(1, 3, 20))),
+    ),
     "downtime_needed": rule_input(IN_PLACE, downtime=True, keep_problems={}),
     "no_transient_settings": with_downtime(settings=ClusterSettings(transient={"indices.breaker.total.limit": "80%"})),
     "kept_files_fit": with_downtime(shards=(copy(NAMES[0], primary=True, size_bytes=800),)),
@@ -498,9 +503,10 @@ def test_an_expanding_index_needs_only_its_lowest_number_of_copies() -> None:
 
 def test_elasticsearch_6_only_logs_too_many_shards() -> None:
     nodes = tuple(member(name, "6.8.23", engine=ES) for name in NAMES)
-    settings = ClusterSettings({"cluster.max_shards_per_node": "1"})
-    found = check_plan(rule_input(nodes=nodes, indices=(index(primaries=3),), settings=settings))
-    assert "shard_limit_room" in rules_of(found, Severity.WARN)
+    for limit, severity in (("2", Severity.WARN), ("1", Severity.BLOCK)):  # 1 is still exceeded after the upgrade
+        settings = ClusterSettings({"cluster.max_shards_per_node": limit})
+        found = check_plan(rule_input(nodes=nodes, indices=(index(primaries=3),), settings=settings))
+        assert "shard_limit_room" in rules_of(found, severity)
     off = ClusterSettings({"cluster.max_shards_per_node": "-1"})
     assert "shard_limit_room" not in rules_of(check_plan(rule_input(indices=(index(primaries=3),), settings=off)))
 

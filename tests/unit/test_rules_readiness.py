@@ -336,9 +336,9 @@ def test_a_renamed_setting_is_gone_later_than_its_new_name_appeared() -> None:
     assert removed_in("discovery.zen.ping.unicast.hosts", EngineKind.OPENSEARCH, Version(3, 4, 0)) is None
 
 
-@pytest.mark.parametrize("key", ["plugins.index_state_management.template_migration.control", "opendistro.sql.enabled"])
-def test_settings_that_plugins_have_stored_are_announced_before_the_first_node(key: str) -> None:
-    """OpenSearch 3 archives them with its first master, and refuses every change of settings from then on."""
+def test_a_setting_that_the_target_drops_is_announced_before_the_first_node() -> None:
+    """OpenSearch 3 archives it with its first master, and refuses every change of settings from then on."""
+    key = "opendistro.sql.enabled"
     (finding,) = check_plan(rule_input(settings=ClusterSettings(persistent={key: "-1"})))
     assert (finding.rule, finding.severity) == ("no_archived_settings", Severity.WARN)
     assert finding.remedy == f'before the upgrade, PUT _cluster/settings {{"persistent": {{"{key}": null}}}}'

@@ -66,7 +66,12 @@ class Nights:
         lab.world.clock = self.calendar
         service = lab.service
         self.snapshots = Snapshots(
-            SnapshotStore(service.store.database), service.store, service.backend, self.calendar, service.leases.held
+            SnapshotStore(service.store.database),
+            service.snapshots._objects,
+            service.store,
+            service.backend,
+            self.calendar,
+            held=service.leases.held,
         )
 
     async def cluster(self) -> Cluster:

@@ -71,7 +71,7 @@ def test_a_cluster_that_waits_for_approval(narrow, capsys) -> None:
   It holds no data yet, so an error there harms nothing. It has waited since
   02:34 UTC.
 
-  health   green, 3 nodes, 10 shard copies, 144.0 GiB on disk
+  health   green, 3 nodes, 10 shard copies, 144.0 GiB used on the data disks
   clients  each shard has a copy that answers
   task     upgrade from 2.19.4 to 3.4.0, started at 02:23 UTC by ops
 

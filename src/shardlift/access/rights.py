@@ -56,6 +56,7 @@ class Right(Enum):
     CREATE_CLUSTERS = Level.ADMINISTRATOR, "create and delete local clusters"
     PULL_IMAGES = Level.ADMINISTRATOR, "pull images"
     ROLL_BACK = Level.ADMINISTRATOR, "roll an upgrade back"
+    OVERWRITE = Level.ADMINISTRATOR, "replace indices or the global state in a restore"
     REBUILD_INDICES = Level.ADMINISTRATOR, "rebuild indices"
     FOLLOW_OPERATIONS = Level.ADMINISTRATOR, "follow and abort operations"
     VERIFY_AUDIT = Level.ADMINISTRATOR, "verify the audit log"

@@ -247,6 +247,14 @@ def put_setting(layer: str, key: str, value: str | None) -> Call:
     return Call("PUT", "/_cluster/settings", body={layer: {key: value}}, master=True)
 
 
+REMOVE_ARCHIVED = Call(
+    "PUT",
+    "/_cluster/settings",
+    body={layer: {"archived.*": None} for layer in ("persistent", "transient")},
+    master=True,
+)
+
+
 def set_upgrade_mode(feature: str, *, on: bool) -> Call:
     """`feature`: `ml` or `transform`. The engine answers once all its jobs have paused."""
     path, params = f"/_{feature}/set_upgrade_mode", {"enabled": str(on).lower(), "timeout": f"{_PAUSE_S}s"}

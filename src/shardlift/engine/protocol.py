@@ -26,6 +26,7 @@ from shardlift.model import (
 )
 from shardlift.model.abandoned_history import AbandonedHistory
 from shardlift.model.backups import Mount
+from shardlift.model.cluster_objects import Body, ClusterObjects, ObjectKind
 from shardlift.model.comparison import Described, Query
 from shardlift.model.restore import Contents, NameKind, RestoreOrder, RestoresSeen
 
@@ -101,17 +102,38 @@ class Restores(Protocol):
         """Return the names of all indices, aliases and data streams."""
 
     async def begin(self, order: RestoreOrder) -> None:
-        """Start a restore without the global state, and return while it runs. A refusal has the status 400.
+        """Start a restore, and return while it runs. A refusal has the status 400.
 
-        The caller makes sure that the new names are free: the engine would overwrite a closed index. If the engine gets
-        the call twice, it refuses the second one.
+        The engine overwrites closed indices. If it gets the call twice, it refuses the second one.
         """
+
+    async def set_closed(self, index: str, *, closed: bool) -> None:
+        """Close or open an index, without waiting for its shards."""
 
     async def seen(self) -> RestoresSeen:
         """Return the indices that come from snapshots, whoever has restored them."""
 
     async def lacking(self, engine: EngineKind) -> tuple[str, ...]:
         """Return the privileges for restores and rollbacks that the login lacks, as far as the engine tells them."""
+
+
+class Objects(Protocol):
+    """The templates, pipelines, stored scripts, lifecycle policies and aliases of one cluster.
+
+    Each method raises EngineError as those of `Engine`. A rejected definition has the status 400.
+    """
+
+    async def read(self, engine: EngineKind) -> ClusterObjects:
+        """Return all that the account is permitted to read."""
+
+    async def create(self, kind: ObjectKind, name: str, body: Body) -> None:
+        """Create an object. The caller makes sure that there is none of this name."""
+
+    async def update_aliases(self, actions: Sequence[Body]) -> None:
+        """Apply all these actions, or none."""
+
+    async def set_ism_policy(self, index: str, policy: str | None) -> None:
+        """Attach an ISM policy to the index. None detaches its policy, if it has one."""
 
 
 class Samples(Protocol):
@@ -136,6 +158,7 @@ class Engine(Protocol):
 
     indices: Indices
     restores: Restores
+    objects: Objects
     samples: Samples | None = None  # a simulated cluster has no documents
 
     async def observe(
@@ -199,6 +222,9 @@ class Engine(Protocol):
 
     async def put_setting(self, layer: str, key: str, value: str | None) -> None:
         """Set one key in `persistent` or `transient`. None deletes it."""
+
+    async def remove_archived_settings(self) -> None:
+        """Remove all `archived.` cluster settings. The engine only accepts that for both layers in one request."""
 
     async def voting(self) -> VotingSeen | None:
         """Return the voting configuration and its exclusions, or None for an engine that has none (6.8)."""
@@ -281,11 +307,11 @@ class Engine(Protocol):
     async def mounts(self) -> tuple[Mount, ...]:
         """Return the indices that read their documents from a snapshot."""
 
-    async def take_snapshot(self, repository: str, name: str, indices: str) -> None:
+    async def take_snapshot(self, repository: str, name: str, indices: str, *, partial: bool = False) -> None:
         """Start a snapshot and return while it runs. `indices` are names and patterns joined by commas.
 
         The caller makes sure that the repository has no snapshot of that name. Raises EngineError with the status 404
-        if no index matches, except for `*`.
+        if no index matches, except for `*`. `partial`: the snapshot skips unavailable shards, and may have no index.
         """
 
     async def delete_snapshot(self, repository: str, name: str) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping
+from dataclasses import replace
 from datetime import datetime
 from typing import Any, Protocol, TypeVar
 
@@ -27,6 +28,8 @@ DEPRECATIONS = Call(
     "/_migration/deprecations",
     {"filter_path": ",".join((*(f"*.{name},*.*.{name}" for name in _FIELDS), "*.details"))},
 )
+DEPRECATIONS_6 = Call("GET", "/_xpack/migration/deprecations", DEPRECATIONS.params)
+_FIRST_WITHOUT_XPACK_PREFIX = 7
 _HOST_FIELDS = ("name", "settings", "jvm.version", "jvm.using_bundled_jdk", "jvm.gc_collectors")
 # The names of the garbage collectors say enough about the JVM's options, which are 1.2 KB for each node.
 HOSTS = Call(
@@ -60,13 +63,16 @@ async def read_readiness(ask: Ask, nodes: tuple[NodeSeen, ...], known: tuple[Tem
         try:
             return await ask(call, read)
         except EngineError as error:
-            unread[call.path] = error.message
+            unread[DEPRECATIONS.path if call is DEPRECATIONS_6 else call.path] = error.message
             return None
 
     elasticsearch = any(node.engine is EngineKind.ELASTICSEARCH for node in nodes)
     secured = any(plugin.name == _SECURITY_PLUGIN for node in nodes for plugin in node.plugins)
+    only_6 = all(node.version.major < _FIRST_WITHOUT_XPACK_PREFIX for node in nodes)
     found, hosts, expiry, agents, old_security = await asyncio.gather(
-        optional(DEPRECATIONS, deprecations, wanted=elasticsearch),
+        optional(DEPRECATIONS_6, deprecations_of_6, wanted=elasticsearch)
+        if only_6
+        else optional(DEPRECATIONS, deprecations, wanted=elasticsearch),
         optional(HOSTS, hosts_of, wanted=True),
         optional(CERTIFICATES, expiry_of, wanted=elasticsearch),
         optional(AGENTS, agents_of, wanted=elasticsearch),
@@ -145,6 +151,11 @@ def deprecations(body: Json) -> tuple[Deprecation, ...]:
         for subject, entries in (found.items() if isinstance(found, Mapping) else (("", found),))
         for entry in entries
     )
+
+
+def deprecations_of_6(body: Json) -> tuple[Deprecation, ...]:
+    """Read the response of Elasticsearch 6. Its node settings can be changed while the node is stopped."""
+    return tuple(replace(one, in_passing=one.group == "node_settings") for one in deprecations(body))
 
 
 def _deprecation(group: str, subject: str, entry: Json) -> Deprecation:

@@ -15,6 +15,7 @@ from typing import Any, Self, TypeVar
 from shardlift.engine import calls, explain, parse
 from shardlift.engine.access import cluster_name, tls_context
 from shardlift.engine.calls import Call
+from shardlift.engine.cluster_objects import RestObjects
 from shardlift.engine.indices import RestIndices
 from shardlift.engine.protocol import Engine
 from shardlift.engine.readiness import lasting_searches, read_readiness, templates
@@ -77,6 +78,7 @@ class RestEngine(RestSnapshots, Engine):
         self._transport = transport
         self.indices: RestIndices = RestIndices(transport)
         self.restores: RestRestores = RestRestores(self._ask, self._closed_count)
+        self.objects: RestObjects = RestObjects(self._ask, self._closed_count)
         self.samples: RestSamples = RestSamples(transport)
         self.refused: list[str] = []
         self._with_state: bool | None = None
@@ -213,6 +215,9 @@ class RestEngine(RestSnapshots, Engine):
 
     async def put_setting(self, layer: str, key: str, value: str | None) -> None:
         await self._transport.ask(calls.put_setting(layer, key, value))
+
+    async def remove_archived_settings(self) -> None:
+        await self._transport.ask(calls.REMOVE_ARCHIVED)
 
     async def voting(self) -> VotingSeen | None:
         return await self._ask(calls.VOTING, parse.voting)

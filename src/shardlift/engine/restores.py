@@ -40,6 +40,10 @@ _COPY_FIELDS = (
     "unassigned_info.details", "unassigned_info.failed_attempts",
 )  # fmt: skip
 _RECOVERY_FIELDS = ("start_time_in_millis", "source.snapshot", "index.size.recovered_in_bytes")
+_CONTENT_FIELDS = (
+    "snapshot", "indices", "data_streams", "failures.index", "failures.reason", "include_global_state",
+    "feature_states",
+)  # fmt: skip
 _NAME_FIELDS = ("indices.*.state", "indices.*.aliases", "data_stream.*.*.name", "data_stream.*.*.data_streams")
 
 NAMES = Call(
@@ -93,6 +97,11 @@ class RestRestores:
         if refused is not None:
             raise refused
 
+    async def set_closed(self, index: str, *, closed: bool) -> None:
+        call = close_call(index, closed=closed, waits=not closed or await self._closed_count())
+        if not await self._ask(call, acknowledged):
+            raise EngineError(f"the engine did not confirm {call.method} {call.path}")
+
     async def seen(self) -> RestoresSeen:
         """A primary that starts between the two calls still counts as left."""
         routing = await self._ask(WAITING, waiting)
@@ -124,7 +133,7 @@ class RestRestores:
 
 
 def contents_call(repository: str, snapshot: str) -> Call:
-    params = {"filter_path": "snapshots.indices,snapshots.data_streams,snapshots.failures.index,snapshots.snapshot"}
+    params = {"filter_path": ",".join(f"snapshots.{name}" for name in _CONTENT_FIELDS)}
     return Call("GET", _path(repository, snapshot), params, patience_s=_PATIENCE_S, master=True)
 
 
@@ -137,15 +146,25 @@ def sizes_call(repository: str, snapshot: str) -> Call:
 def restore_call(order: RestoreOrder) -> Call:
     """Start a restore. The engine creates all its indices or none, and answers before it fills them."""
     body: dict[str, object] = {
-        "indices": [*order.names],
+        "indices": [*order.names] or ["-*"],  # an empty list would mean all
         "ignore_unavailable": True,  # the security plugin looks for a data stream among the indices
-        "include_global_state": False,
+        "include_global_state": order.global_state,
         "include_aliases": order.aliases,
     }
+    if order.feature_states is not None:
+        body["feature_states"] = [*order.feature_states] or ["none"]
     if order.pattern:
         body |= {"rename_pattern": order.pattern, "rename_replacement": order.replacement}
     path = f"{_path(order.repository, order.snapshot)}/_restore"
     return Call("POST", path, body=body, answers=_REFUSALS, patience_s=_STATE_PATIENCE_S, master=True)
+
+
+def close_call(index: str, *, closed: bool, waits: bool) -> Call:
+    """`waits`: by default, the engine would wait for shards, which a damaged index never gets."""
+    path = f"/{quote(index, safe='')}/{'_close' if closed else '_open'}"
+    return Call(
+        "POST", path, {"wait_for_active_shards": "0"} if waits else {}, patience_s=_STATE_PATIENCE_S, master=True
+    )
 
 
 def begun_call(*, closed: bool) -> Call:
@@ -167,7 +186,14 @@ def contents(body: Json) -> Contents:
         tuple(sorted(one.get("indices", ()))),
         tuple(sorted(one.get("data_streams", ()))),
         frozenset(failure["index"] for failure in one.get("failures", ())),
+        failures=tuple(failure["reason"] for failure in one.get("failures", ())),
+        global_state=one.get("include_global_state", True),
+        feature_states={state["feature_name"]: tuple(state["indices"]) for state in one.get("feature_states", ())},
     )
+
+
+def acknowledged(body: Json) -> bool:
+    return bool(body["acknowledged"])
 
 
 def sizes(body: Json) -> dict[str, int]:

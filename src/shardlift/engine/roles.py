@@ -25,7 +25,8 @@ _OPENSEARCH: _Role = {
 _ELASTICSEARCH: _Role = {
     "cluster": [
         "monitor",
-        "monitor_snapshot",
+        # The parts of `monitor_snapshot`. Elasticsearch 6.8 does not know that name, and would reject every request.
+        *("cluster:admin/repository/get", "cluster:admin/snapshot/get", "cluster:admin/snapshot/status*"),
         "cluster:admin/indices/dangling/list",
         "cluster:admin/xpack/deprecation/info",  # part of `manage`, which may also change settings
     ],
@@ -67,6 +68,21 @@ _OPENSEARCH_WAY_BACK: _Role = {
     ],
 }
 
+# A restore recreates what the target lacks, and closes the indices that it replaces. `manage` also lets a recreated
+# lifecycle policy work, because that runs with the permissions of its author.
+_RESTORE: Mapping[EngineKind, _Role] = {
+    EngineKind.OPENSEARCH: {
+        "cluster_permissions": [
+            *(f"cluster:admin/snapshot/{action}" for action in ("create", "delete")),
+            *(f"cluster:admin/{kind}/put" for kind in ("script", "ingest/pipeline", "search/pipeline")),
+            "cluster:admin/component_template/put",
+            "cluster:admin/opendistro/ism/*",
+            *(f"indices:admin/{kind}/put" for kind in ("index_template", "template")),
+        ],
+        "index_permissions": [{"index_patterns": ["*"], "allowed_actions": ["manage"]}],
+    },
+    EngineKind.ELASTICSEARCH: {"cluster": [], "indices": [{"names": ["*"], "privileges": ["manage"]}]},
+}
 
 # A comparison reads a sample of each index that no snapshot gives it.
 _SAMPLES: Mapping[EngineKind, _Role] = {
@@ -81,6 +97,11 @@ _SAMPLES: Mapping[EngineKind, _Role] = {
 def comparison_role(engine: EngineKind) -> dict[str, object]:
     """Return what a comparison needs beside the role that reads: it may read all documents."""
     return dict(_SAMPLES[engine])
+
+
+def restore_role(engine: EngineKind) -> dict[str, object]:
+    """Return what a restore needs to replace indices, and to recreate aliases, templates, pipelines and policies."""
+    return dict(_RESTORE[engine])
 
 
 def way_back_role(engine: EngineKind) -> dict[str, object] | None:

@@ -155,17 +155,18 @@ class RestSnapshots(ABC):
     async def mounts(self) -> tuple[Mount, ...]:
         return await self._ask(MOUNTS, mounted)
 
-    async def take_snapshot(self, repository: str, name: str, indices: str) -> None:
+    async def take_snapshot(self, repository: str, name: str, indices: str, *, partial: bool = False) -> None:
         """If the engine gets the call twice, it answers that the snapshot exists already. That is a success.
 
         The engine itself would save nothing, and call that a success too, if no index matches the patterns.
         """
         closed = await self._closed_count()
-        if indices != "*" and not await self._transport.ask(matching_call(indices, closed=closed)):
+        if indices != "*" and not partial and not await self._transport.ask(matching_call(indices, closed=closed)):
             raise EngineError(f"no index matches {indices}", status=HTTPStatus.NOT_FOUND.value)
         cluster_uuid = await self._transport.identity.cluster_uuid()
         try:
-            await self._transport.ask(take_snapshot_call(repository, name, indices, cluster_uuid, closed=closed))
+            call = take_snapshot_call(repository, name, indices, cluster_uuid, closed=closed, partial=partial)
+            await self._transport.ask(call)
         except EngineError as error:
             if error.status != HTTPStatus.BAD_REQUEST or "already" not in error.message:
                 raise
@@ -321,13 +322,17 @@ def unregister_call(name: str) -> Call:
     return Call("DELETE", _repository(name), answers=_REFUSALS, patience_s=_PATIENCE_S, master=True)
 
 
-def take_snapshot_call(repository: str, name: str, indices: str, cluster_uuid: str | None, *, closed: bool) -> Call:
+def take_snapshot_call(
+    repository: str, name: str, indices: str, cluster_uuid: str | None, *, closed: bool, partial: bool = False
+) -> Call:
     """Start a snapshot. The engine answers before it ends. `closed`: patterns also match closed indices.
 
     Nothing else in a snapshot names its cluster. Elasticsearch before 7.3 drops the metadata.
     """
     path = f"{_repository(repository)}/{quote(name, safe='')}"
     body: dict[str, object] = {"indices": indices, "expand_wildcards": "all" if closed else "open"}
+    if partial:
+        body["partial"] = True
     if cluster_uuid is not None:
         body["metadata"] = {_MARK: cluster_uuid}
     return Call("PUT", path, {"wait_for_completion": "false"}, body=body, master=True)

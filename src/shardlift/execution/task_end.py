@@ -170,6 +170,8 @@ class TaskEnd:
             notes = await self._run.retry(partial(restore, balancing=self._task.plan.balancing))
         except EngineError as error:
             notes = (f"settings are not restored yet ({error.message}); Shardlift tries again",)
+        if removed := await context.journal.archived(self._task.id):
+            notes += (f"removed cluster settings that the new version does not support: {', '.join(removed)}",)
         try:
             return *notes, *await self._run.retry(context.load_balancer.restore)
         except EngineError as error:

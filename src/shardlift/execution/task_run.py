@@ -57,7 +57,7 @@ class TaskRun:
     def __init__(self, context: ClusterContext, task: Task) -> None:
         self.context = context
         self.task = task
-        self.undo_log = UndoLog(context.journal, context.engine, task.id)
+        self.undo_log = UndoLog(context.journal, context.engine, task.id, task.plan.removable_settings)
         self.rows = rows_of(task)
         self.downtime = Downtime(context, task, self.rows) if task.plan.downtime else None
         self.rejects = task.plan.undoes if task.kind is TaskKind.REJECTING else None

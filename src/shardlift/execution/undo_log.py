@@ -12,8 +12,9 @@ from contextlib import suppress
 
 from shardlift.engine.protocol import Engine
 from shardlift.errors import EngineError
+from shardlift.execution.archived_settings import remove_archived_settings
 from shardlift.model import ClusterSettings
-from shardlift.planning.rules.leftovers import archived_removal
+from shardlift.planning.rules.archived_settings import archived_removal
 from shardlift.store.codec import spare_from
 from shardlift.store.journal import Journal, SettingChange
 from shardlift.store.turns import HOSTS, SPARE
@@ -39,9 +40,13 @@ class ArchivedSettingsError(EngineError):
 
 
 class UndoLog:
-    """The undo log of one cluster under one cluster lease. `task_id` is the task that new changes belong to."""
+    """The undo log of one cluster under one cluster lease. `task_id` is the task that new changes belong to.
 
-    def __init__(self, journal: Journal, engine: Engine, task_id: str) -> None:
+    `removable`: see `Plan.removable_settings`.
+    """
+
+    def __init__(self, journal: Journal, engine: Engine, task_id: str, removable: Collection[str] = ()) -> None:
+        self._removable = removable
         self._journal = journal
         self._engine = engine
         self._task_id = task_id
@@ -54,6 +59,7 @@ class UndoLog:
         notes: list[str] = []
         changes = [one for one in await self._journal.open_changes() if one.kind == VALUE]
         settings = await self._engine.settings() if changes else ClusterSettings()
+        await self._remove_archived(settings, self._task_id)
         for change in changes:
             now = settings.layer(change.layer).get(change.key)
             if change.task_id != self._task_id or now == change.ours:
@@ -357,8 +363,9 @@ class UndoLog:
 
     async def _put_back(self, change: SettingChange, value: str | None) -> None:
         """Set the value. Raises EngineError unless the cluster then says that ours is gone."""
-        await self._put(change.layer, change.key, value)
+        await self._put(change.layer, change.key, value, change.task_id)
         settings = await self._engine.settings()
+        await self._remove_archived(settings, change.task_id)  # this very update may have archived them
         now = settings.layer(change.layer).get(change.key)
         ours = _our_values(change)
         left = (
@@ -369,14 +376,22 @@ class UndoLog:
         if left:
             raise EngineError(f"the cluster keeps {change.key} at {now!r}, although it has accepted a new value")
 
-    async def _put(self, layer: str, key: str, value: str | None) -> None:
+    async def _put(self, layer: str, key: str, value: str | None, task_id: str = "") -> None:
+        """`task_id`: the task that made the change, if it is not the current one."""
         try:
             await self._engine.put_setting(layer, key, value)
         except EngineError as error:
             settings = await self._engine.settings() if error.status == _BAD_REQUEST else ClusterSettings()
-            if settings.archived:
+            if not settings.archived:
+                raise
+            if not await self._remove_archived(settings, task_id or self._task_id):
                 raise ArchivedSettingsError(settings) from error
-            raise
+            await self._engine.put_setting(layer, key, value)
+
+    async def _remove_archived(self, settings: ClusterSettings, task_id: str) -> bool:
+        return await remove_archived_settings(
+            self._journal, self._engine, settings, task_id=task_id, expected=self._removable
+        )
 
     async def _held(self, kind: str, key: str, ours: str | None = None) -> SettingChange | None:
         for change in await self._journal.open_changes():

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from itertools import chain
 
 from shardlift.model.cluster import Strategy
+from shardlift.model.finding import Finding
 
 AZ_MIGRATE, MULTI_AZ_CHANGE = "az_migrate", "multi_az_change"
 AWARENESS = "cluster.routing.allocation.awareness."
@@ -212,6 +213,9 @@ class Plan:
     the image that all nodes run before such an upgrade, if their hosts keep what it needs. `undoes`: the id of the
     upgrade that a rollback or a rejection turns round. `automatic`: nobody has confirmed this rollback, so it must lose
     no write. `warnings`: risks for the operator to know about, as sentences.
+
+    `findings`: the warnings of the check that admitted the task. `removable_settings`: the cluster settings that an
+    upgrade removes if the target archives them.
     """
 
     cluster_id: str
@@ -230,6 +234,8 @@ class Plan:
     undoes: str | None = None
     automatic: bool = False
     warnings: tuple[str, ...] = ()
+    findings: tuple[Finding, ...] = ()
+    removable_settings: tuple[str, ...] = ()
 
     @property
     def nodes(self) -> tuple[NodePlan, ...]:

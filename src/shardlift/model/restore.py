@@ -3,21 +3,37 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
+
+NO_INDICES = "-*"  # selects only the missing templates, pipelines, scripts, policies and aliases
 
 
 @dataclass(frozen=True, slots=True)
 class Contents:
     """What a finished snapshot has. `indices` include those of its data streams. `incomplete`: these lack shards.
 
-    `sizes`: bytes of the primaries by index, None if the engine did not say them in time.
+    `sizes`: bytes of the primaries by index, None if the engine did not say them in time. `failures`: why shards are
+    missing. `feature_states`: the system indices of each Elasticsearch feature.
     """
 
     indices: tuple[str, ...]
     data_streams: tuple[str, ...] = ()
     incomplete: frozenset[str] = frozenset()
     sizes: Mapping[str, int] | None = None
+    failures: tuple[str, ...] = ()
+    global_state: bool = True
+    feature_states: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreOptions:
+    """What a restore may replace. `replace`: existing indices. `confirm`: the name of the target cluster."""
+
+    replace: bool = False
+    global_state: bool = False
+    feature_states: tuple[str, ...] = ()
+    confirm: str = ""
 
 
 class NameKind(StrEnum):
@@ -33,7 +49,8 @@ class NameKind(StrEnum):
 class RestoreOrder:
     """What an engine is to restore. `names`: of indices and data streams in the snapshot, without patterns.
 
-    `pattern` and `replacement` are those of Java's `replaceAll`, and empty if the names stay.
+    `pattern` and `replacement` are those of Java's `replaceAll`, and empty if the names stay. `feature_states`: None
+    leaves them to the engine, which restores all of them with the global state.
     """
 
     repository: str
@@ -42,6 +59,46 @@ class RestoreOrder:
     aliases: bool = False
     pattern: str = ""
     replacement: str = ""
+    global_state: bool = False
+    feature_states: tuple[str, ...] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ObjectName:
+    """`kind`: an `ObjectKind`, or `alias`."""
+
+    kind: str
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
+class Missing:
+    """Something that the application may need, and that the restore could not provide."""
+
+    kind: str
+    name: str
+    reason: str
+    remedy: str
+
+
+@dataclass(frozen=True, slots=True)
+class Suspension:
+    """A lifecycle policy that would have deleted a restored index. `resume`: the request that lets it continue."""
+
+    index: str
+    policy: str
+    resume: str
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreReport:
+    """What a restore did besides restoring indices. `not_needed`: saved objects that a partial restore left out."""
+
+    created: tuple[ObjectName, ...] = ()
+    missing: tuple[Missing, ...] = ()
+    not_needed: tuple[ObjectName, ...] = ()
+    suspended: tuple[Suspension, ...] = ()
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

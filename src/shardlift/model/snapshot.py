@@ -58,12 +58,16 @@ class RepositorySeen:
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """A snapshot in Shardlift's repository, with what Shardlift noted about it. `id` follows from cluster and name."""
+    """A snapshot in Shardlift's repository, with what Shardlift noted about it. `id` follows from cluster and name.
+
+    `skipped`: the objects that Shardlift could not save with it. Only set for a snapshot that it has just started.
+    """
 
     id: str
     description: str
     automatic: bool
     seen: SnapshotSeen
+    skipped: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,6 +16,7 @@ from shardlift.model.cluster import Strategy
 from shardlift.model.image import Image
 from shardlift.model.plan import Plan
 from shardlift.model.policy import Policy
+from shardlift.model.sub_step import SubStep
 from shardlift.model.wait import Wait, WaitKind, paused
 from shardlift.text.readable import some
 
@@ -77,6 +78,7 @@ _NODE, _STATUS, _BEGIN = attrgetter("node"), attrgetter("status"), attrgetter("b
 
 WORK_DONE_AT = "work_done_at"
 """Key in `progress` and `evidence` of the last sub-step: since when it only waits for the task to end (ISO time)."""
+WITHOUT_DATA = "without_data"  # in the evidence of a sub-step or a wait
 APPROVED_AT = "approved_at"
 """The same for the sub-step in which a canary has waited: when that wait ended."""
 
@@ -216,7 +218,18 @@ class Task:
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """Return the risks of this full-cluster restart or rejection, or of rejecting this upgrade's canary."""
+        """Return a sentence for each node that has rejoined without its data, and for each risk to a recovery."""
+        rejoins = (row for row in self.steps if row.order == SubStep.CLUSTER_REJOIN)
+        emptied = (
+            f"{row.node} rejoined without its data: its node id has changed. Check path.data and its volume."
+            for row in rejoins
+            if WITHOUT_DATA in row.evidence or WITHOUT_DATA in row.progress
+        )
+        return *emptied, *self._recovery_risks
+
+    @property
+    def _recovery_risks(self) -> tuple[str, ...]:
+        """The risks of this full-cluster restart or rejection, or of rejecting this upgrade's canary."""
         running = self.status is TaskStatus.RUNNING
         undecided = running and self.kind is TaskKind.UPGRADING and self.policy.canary and not self.approved
         if self.policy.host_command and (undecided or (running and self.kind is TaskKind.REJECTING)):

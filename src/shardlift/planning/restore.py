@@ -1,35 +1,50 @@
-"""Which indices a restore brings back under which names, and why it may not. Pure."""
+"""Which indices a restore brings back under which names, what it replaces, and why it may not. Pure."""
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from shardlift.errors import RefusedError, UsageError
 from shardlift.model import ClusterSettings, EngineKind, NodeSeen, SnapshotSeen, Version
+from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.disk import free_at_high, thresholds_enabled
-from shardlift.model.restore import Contents, NameKind
-from shardlift.model.values.names import did_you_mean
+from shardlift.model.restore import NO_INDICES, Contents, NameKind, RestoreOptions
 from shardlift.model.values.renaming import Renaming
+from shardlift.planning.restoring.selection import AUDIT_LOG, BACKING, SYSTEM, Selection, select, select_features
 from shardlift.text.printed import named
 from shardlift.text.readable import release_name, size, some
 
-# Names with a dot belong to the engine and its plugins. So do these, which each cluster fills by itself.
-_SYSTEM = (".", "ilm-history-", "top_queries-")
-_BACKING = (".ds-", ".fs-")  # the engines rename what follows these
+_REPLACEABLE = (NameKind.INDEX, NameKind.CLOSED)
 _NAME_BYTES_MAX = 255
 _FIRST_ELASTICSEARCH = 5
 _FORK = Version(7, 10, 2)
 
 
 @dataclass(frozen=True, slots=True)
+class RestoreContext:
+    """`saved`: the objects that Shardlift saved with the snapshot, if any. `streams`: the target's data streams.
+
+    `features_only`: the target restores system indices only as feature states, as Elasticsearch 8 does.
+    """
+
+    options: RestoreOptions = field(default_factory=RestoreOptions)
+    saved: ClusterObjects | None = None
+    streams: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    features_only: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class RestorePlan:
     """`names`: the indices and data streams to ask for. `indices`: the new name of each index, by its old one.
 
-    `aliases`: the indices get those that they had. `bytes`: of their primaries, None if unknown. `left_out`: system
-    indices and data streams that the patterns match.
+    `aliases`: the engine restores their aliases. `bytes`: of their primaries, None if unknown. `left_out`: system
+    indices and data streams that the patterns match. `streams`: the new name of each data stream. `replaced`: existing
+    indices that are closed and overwritten, and so free `replaced_bytes`. `detached`: the existing data stream that
+    each restored index used to belong to, and no longer does.
     """
 
     names: tuple[str, ...]
@@ -37,47 +52,170 @@ class RestorePlan:
     aliases: bool
     bytes: int | None
     left_out: tuple[str, ...]
+    streams: Mapping[str, str] = field(default_factory=dict)
+    replaced: tuple[str, ...] = ()
+    replaced_bytes: int = 0
+    detached: Mapping[str, str] = field(default_factory=dict)
+    global_state: bool = False
+    feature_states: tuple[str, ...] = ()
+
+    @property
+    def overwrites(self) -> bool:
+        return bool(self.replaced or self.global_state or self.feature_states)
 
 
-def plan_restore(contents: Contents, wanted: str, renaming: Renaming, taken: Mapping[str, NameKind]) -> RestorePlan:
+def plan_restore(
+    contents: Contents,
+    wanted: str,
+    renaming: Renaming,
+    taken: Mapping[str, NameKind],
+    context: RestoreContext | None = None,
+) -> RestorePlan:
     """Return what to restore. `wanted`: names and patterns joined by commas. `taken`: the names in the target.
 
-    Raises UsageError if the request means nothing, and RefusedError if a name is taken or an index lacks shards.
+    Raises UsageError if the request selects nothing, and RefusedError if a name is taken or an index lacks shards.
     """
-    members = {stream: [one for one in contents.indices if _backs(one, stream)] for stream in contents.data_streams}
-    inside = {index for indices in members.values() for index in indices}
-    matched = _matching([*(one for one in contents.indices if one not in inside), *members], wanted or "*")
-    names = [name for name in matched if not name.startswith(_SYSTEM)]
-    if not names:
-        what = "only system indices, which Shardlift leaves out" if matched else "nothing"
-        raise UsageError(
-            f"{wanted or '*'} matches {what} in the snapshot",
-            field="indices",
-            value=wanted,
-            remedy="name other indices, or take another snapshot",
-        )
-    streams = {name: renaming.apply(name) for name in names if name in members}
-    indices = {name: renaming.apply(name) for name in names if name not in members}
-    _require_valid([*indices.values(), *streams.values()])
-    indices |= {index: _renamed_member(index, renaming) for stream in streams for index in members[stream]}
-    _require_valid([*indices.values(), *streams.values()], dots=True)
-    if lacking := sorted(indices.keys() & contents.incomplete):
+    context = context or RestoreContext()
+    options, features = context.options, select_features(contents, context.options)
+    only_state = not wanted and bool(features or options.global_state) and _has_no_user_data(contents)
+    selection = select(
+        contents, NO_INDICES if only_state else wanted or "*", (context.saved or ClusterObjects()).data_streams
+    )
+    names = _without_live_system_indices(selection.names, wanted, renaming, {} if options.replace else taken)
+    left_out = {*selection.left_out, *selection.names} - {*names}
+    if context.features_only:
+        features |= _features_of(names, contents, renaming, {} if options.replace else taken)
+    of_features = [index for feature in sorted(features) for index in contents.feature_states[feature]]
+    names = [name for name in names if name not in of_features]
+    indices, streams = _new_names(names, selection, renaming, context)
+    if lacking := sorted({*indices, *of_features} & contents.incomplete):
         raise RefusedError(
             f"the snapshot lacks shards of {some([*map(named, lacking)])}",
             remedy="leave them out, as with the indices `*,-NAME`, or restore another snapshot",
         )
-    # No answer says which indices a data stream has. One with an unusual name could still meet a closed index.
+    in_new_streams = {index for stream in streams for index in selection.streams[stream]}
+    replaceable = (new for old, new in indices.items() if options.replace and old not in in_new_streams)
+    replaced = [new for new in replaceable if taken.get(new) in _REPLACEABLE]
+    # No response says which indices a data stream has. One with an unusual name could still meet a closed index.
     unsure = [_renamed_member(one, renaming) for one in contents.indices if streams and one.startswith(".")]
     closed = [name for name in unsure if taken.get(name) is NameKind.CLOSED]
-    _require_free([*streams.values(), *indices.values(), *closed], taken)
-    # No answer says which aliases a snapshot has either. One that exists would show each document twice.
-    in_use = any(kind is NameKind.ALIAS and not name.startswith(_SYSTEM) for name, kind in taken.items())
+    _require_free([one for one in (*streams.values(), *indices.values(), *closed) if one not in replaced], taken)
+    detached = {
+        index: stream
+        for stream, members in selection.streams.items()
+        for index in members
+        if indices.get(index) == index and stream in context.streams and index not in context.streams[stream]
+    }
+    _require_same_streams(detached, context.streams)
+    sizes = contents.sizes or {}
     return RestorePlan(
         names=(*indices, *streams),  # the security plugin of OpenSearch finds no index by its data stream
-        indices=indices,
-        aliases=not in_use and all(old == new for old, new in indices.items()),
-        bytes=None if contents.sizes is None else sum(contents.sizes.get(name, 0) for name in indices),
-        left_out=tuple(name for name in matched if name.startswith(_SYSTEM)),
+        indices=indices | {index: index for index in of_features},
+        aliases=not replaced and _engine_may_restore_aliases(indices | streams, taken, context.saved),
+        bytes=None if contents.sizes is None else sum(sizes.get(name, 0) for name in (*indices, *of_features)),
+        left_out=tuple(sorted(left_out - {*of_features})),
+        streams=streams,
+        replaced=tuple(replaced),
+        replaced_bytes=sum(sizes.get(old, 0) for old, new in indices.items() if new in replaced),
+        detached=detached,
+        global_state=options.global_state,
+        feature_states=tuple(sorted(features)),
+    )
+
+
+def describe_overwrite(plan: RestorePlan, cluster: str) -> str:
+    """Return what the restore replaces, for the operator who must confirm it."""
+    parts = [
+        f"the documents in {some([*map(named, plan.replaced)])}" if plan.replaced else "",
+        "the persistent cluster settings, templates, pipelines, stored scripts and ILM policies"
+        if plan.global_state
+        else "",
+        f"all system indices of the features {', '.join(map(named, plan.feature_states))}"
+        if plan.feature_states
+        else "",
+        "all native users, roles and API keys, which can lock you out" if "security" in plan.feature_states else "",
+    ]
+    return f"the restore replaces this in {cluster}: {'; '.join(filter(None, parts))}"
+
+
+def _has_no_user_data(contents: Contents) -> bool:
+    return all(name.startswith(SYSTEM) for name in (*contents.indices, *contents.data_streams))
+
+
+def _without_live_system_indices(
+    names: Sequence[str], wanted: str, renaming: Renaming, taken: Collection[str]
+) -> Sequence[str]:
+    """A system index that exists in the target does not hold up the restore of other indices."""
+    words = wanted.split(",")
+
+    def is_incidental(name: str) -> bool:
+        system = name.startswith(SYSTEM) and not name.startswith(BACKING)
+        return system or (name.startswith(AUDIT_LOG) and name not in words)
+
+    return [name for name in names if not (is_incidental(name) and renaming.apply(name) in taken)] or names
+
+
+def _features_of(
+    names: Collection[str], contents: Contents, renaming: Renaming, taken: Mapping[str, NameKind]
+) -> set[str]:
+    """Return the feature states that contain these system indices. The engine replaces all indices of a feature."""
+    features = {feature for feature, indices in contents.feature_states.items() if not {*indices}.isdisjoint(names)}
+    for feature in sorted(features):
+        if renaming.pattern:
+            raise UsageError(
+                f"Elasticsearch restores the system indices of {named(feature)} only under their own names",
+                field="rename",
+                value=renaming.replacement,
+                remedy="restore them without renaming, perhaps into a different cluster",
+            )
+        families = {_family(index) for index in contents.feature_states[feature]}
+        _require_free([name for name in taken if _family(name) in families], taken)
+    return features
+
+
+def _family(name: str) -> str:
+    """Return the part that the versions of a system index share with their alias, such as `.kibana`."""
+    return name[:1] + re.split("[-_]", name[1:], maxsplit=1)[0]
+
+
+def _new_names(
+    names: Sequence[str], selection: Selection, renaming: Renaming, context: RestoreContext
+) -> tuple[dict[str, str], dict[str, str]]:
+    """Return the new names of indices and of data streams. An existing stream gets only its backing indices."""
+    chosen = {name: renaming.apply(name) for name in names}
+    _require_valid([new for old, new in chosen.items() if not old.startswith(".")])
+    indices = {old: new for old, new in chosen.items() if old not in selection.streams}
+    streams = {}
+    for old in (name for name in names if name in selection.streams):
+        if not (context.options.replace and chosen[old] == old and old in context.streams):
+            streams[old] = chosen[old]
+        indices |= {index: _renamed_member(index, renaming) for index in selection.streams[old]}
+    _require_valid([*indices.values(), *streams.values()], dots=True)
+    return indices, streams
+
+
+def _require_same_streams(detached: Mapping[str, str], streams: Mapping[str, Sequence[str]]) -> None:
+    """A data stream that was created again would later roll over onto the names of the restored indices."""
+    for index, stream in detached.items():
+        if index > streams[stream][-1] and index.startswith(BACKING):
+            raise RefusedError(
+                f"the data stream {named(stream)} was created again after the snapshot, so {named(index)} does not fit",
+                remedy="restore it under a new name, such as `restored-*`; or delete the new data stream first",
+            )
+
+
+def _engine_may_restore_aliases(
+    restored: Mapping[str, str], taken: Mapping[str, NameKind], saved: ClusterObjects | None
+) -> bool:
+    """The engine restores all aliases or none. One that exists could show each document twice."""
+    if any(old != new for old, new in restored.items()):
+        return False
+    if saved is not None:
+        return all(alias not in taken for owner in restored for alias in saved.aliases.get(owner, ()))
+    families = {_family(name) for name in restored}
+    return not any(
+        kind is NameKind.ALIAS and (not name.startswith(SYSTEM) or _family(name) in families)
+        for name, kind in taken.items()
     )
 
 
@@ -103,53 +241,15 @@ def require_room(plan: RestorePlan, cluster: str, nodes: Sequence[NodeSeen], set
             return
         kept = free_at_high(settings, node.disk_total_bytes) if thresholds_enabled(settings) else 0
         room += max(node.disk_available_bytes - (kept or 0), 0)
-    if plan.bytes is not None and plan.bytes > room:
+    if plan.bytes is not None and plan.bytes - plan.replaced_bytes > room:
         raise RefusedError(
             f"the primaries need {size(plan.bytes)}, and the disks of {cluster} have room for {size(room)}",
             remedy="restore fewer indices, or free disk space below the high watermark",
         )
 
 
-def _matching(known: Sequence[str], wanted: str) -> list[str]:
-    """Return what the words match, in their order. One that begins with a minus takes its matches out again."""
-    found: set[str] = set()
-    for word in wanted.split(","):
-        if word.startswith("-"):
-            found -= {name for name in found if _matches(word[1:], name)}
-            continue
-        if "*" not in word and word not in known:
-            raise UsageError(
-                f"the snapshot has no index or data stream {named(word)}",
-                field="indices",
-                value=wanted,
-                remedy=f"{did_you_mean(word, known)}it has {some([*map(named, sorted(known))]) or 'none'}",
-            )
-        found |= {name for name in known if _matches(word, name)}
-    return sorted(found)
-
-
-def _matches(pattern: str, name: str) -> bool:
-    first, *parts = pattern.split("*")
-    if not parts:
-        return name == pattern
-    at = len(first)
-    for part in parts[:-1]:
-        if (at := name.find(part, at)) < 0:
-            return False
-        at += len(part)
-    return name.startswith(first) and name[at:].endswith(parts[-1])
-
-
-def _backs(index: str, stream: str) -> bool:
-    """Return whether this is an index of the data stream: `.ds-NAME-2026.01.05-000001`, perhaps behind a prefix."""
-    ends = (index.partition(f"{kind[1:]}{stream}-")[2] for kind in _BACKING)
-    return any(
-        end.replace(".", "").replace("-", "").isdecimal() and end.count("-") <= end.count(".") // 2 for end in ends
-    )
-
-
 def _renamed_member(index: str, renaming: Renaming) -> str:
-    prefix = next((one for one in _BACKING if index.startswith(one)), "")
+    prefix = next((one for one in BACKING if index.startswith(one)), "")
     return prefix + renaming.apply(index.removeprefix(prefix))
 
 
@@ -170,6 +270,7 @@ def _require_free(names: Sequence[str], taken: Mapping[str, NameKind]) -> None:
     if found := [name for name in dict.fromkeys(names) if name in taken]:
         more = f"; also taken: {some([*map(named, found[1:])])}" if found[1:] else ""
         raise RefusedError(
-            f"a restore overwrites nothing, and {named(found[0])} is {taken[found[0]]}{more}",
-            remedy="rename them, as to `restored-*`, or choose other indices",
+            f"by default, a restore overwrites nothing, and {named(found[0])} is {taken[found[0]]}{more}",
+            remedy="restore under new names with --rename 'restored-*'; or choose other indices; or "
+            + ("delete it first" if taken[found[0]] is NameKind.ALIAS else "overwrite them with --replace"),
         )

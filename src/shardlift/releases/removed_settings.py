@@ -27,6 +27,7 @@ class RemovedSetting:
     usual: bool = False
     decide: bool = False
     automatic: bool = False
+    added_by: str | None = None
 
     def matches(self, key: str) -> bool:
         return _pattern(self.name).fullmatch(key) is not None

@@ -80,6 +80,7 @@ from shardlift.store.keys import KeyStore
 from shardlift.store.leases import Leases, despite_late_renewals
 from shardlift.store.references import suggestion, task_id_of
 from shardlift.store.sessions import SessionStore
+from shardlift.store.snapshot_objects import SnapshotObjectStore
 from shardlift.store.snapshots import SnapshotStore
 from shardlift.store.store import Store, require_idle
 from shardlift.system.clock import Clock
@@ -142,8 +143,9 @@ class Service:
         self.adoption = Adoption(self.store, backend, kept.encryption, clock, settings, held=self.leases.held)
         self.admission = Admission(self.store, self.leases, backend, settings, clock, self.activities)
         self.rebuilder = IndexRebuilder(self.store, backend, clock)
-        self.snapshots = Snapshots(SnapshotStore(database), self.store, backend, clock, self.leases.held)
-        self.restores = Restores(self.store, backend, self.leases.held)
+        objects = SnapshotObjectStore(database, kept.encryption)
+        self.snapshots = Snapshots(SnapshotStore(database), objects, self.store, backend, clock, held=self.leases.held)
+        self.restores = Restores(self.store, objects, self.snapshots, backend, clock, held=self.leases.held)
         self.upgrade_paths = UpgradePaths(
             self.store,
             backend,

@@ -37,6 +37,7 @@ from shardlift.simulator import membership, movement, snapshots
 from shardlift.simulator.deciders import may_remain, verdicts
 from shardlift.simulator.indices import SimIndices
 from shardlift.simulator.interceptors import Interceptor, NoInterceptor
+from shardlift.simulator.object_calls import SimObjects
 from shardlift.simulator.parts import Copy, SimNode
 from shardlift.simulator.restore_calls import SimRestores
 from shardlift.simulator.settings import DEFAULT_RATE
@@ -73,6 +74,7 @@ class _Responses(Engine):
         self._call_s = call_s
         self.indices = SimIndices(self._call)
         self.restores = SimRestores(self._call)
+        self.objects = SimObjects(self._call)
 
     async def observe(
         self, *, readiness: bool = False, backups: bool = False, abandoned: tuple[AbandonedHistory, ...] = ()
@@ -118,7 +120,7 @@ class _Responses(Engine):
             await self._interceptor.before("answers", node, effect=False)
             self._world.advance()
             known = self._world.nodes[node]
-            answer = known.serving and known.pid is not None and not known.hung
+            answer = (known.serving or (known.stray and known.booted)) and known.pid is not None and not known.hung
             answer = answer and self._addresses.get(node, known.address) == known.address
             await self._done("answers", node, effect=False)
         except EngineError:
@@ -134,8 +136,14 @@ class _Responses(Engine):
             return bool(world.snapshotting)
 
     async def is_stray(self, node: str) -> bool:
-        async with self._call("is_stray", master=False) as world:
-            return world.nodes[node].stray and world.nodes[node].awake
+        try:
+            await self._interceptor.before("is_stray", "", effect=False)
+            self._world.advance()
+            stray = self._world.nodes[node].stray and self._world.nodes[node].awake
+            await self._done("is_stray", "", effect=False)
+        except EngineError:
+            return False  # the protocol has no errors here
+        return stray
 
     async def health(
         self, *, wait_stable: bool = False, wait_status: Health | None = None, wait_nodes: int = 0, timeout_s: float = 0
@@ -173,6 +181,11 @@ class _Responses(Engine):
     async def put_setting(self, layer: str, key: str, value: str | None) -> None:
         async with self._call("put_setting", f"{layer} {key}={value}", effect=True) as world:
             world.put_cluster_setting(layer, key, value)
+
+    async def remove_archived_settings(self) -> None:
+        async with self._call("put_setting", "archived.*=None", effect=True) as world:
+            for layer in ("persistent", "transient"):
+                world.put_cluster_setting(layer, "archived.*", None)
 
     async def voting(self) -> VotingSeen | None:
         async with self._call("voting") as world:
@@ -273,9 +286,9 @@ class _Responses(Engine):
         async with self._call("mounts") as world:
             return mounts({name: index.settings for name, index in world.indices.items()})
 
-    async def take_snapshot(self, repository: str, name: str, indices: str) -> None:
+    async def take_snapshot(self, repository: str, name: str, indices: str, *, partial: bool = False) -> None:
         async with self._call("take_snapshot", f"{repository}/{name}", effect=True) as world:
-            snapshots.begin(_with_repository(world), name, indices)
+            snapshots.begin(_with_repository(world), name, indices, may_be_empty=partial)
 
     async def delete_snapshot(self, repository: str, name: str) -> None:
         async with self._call("delete_snapshot", f"{repository}/{name}", effect=True) as world:

@@ -39,7 +39,12 @@ class SimRestores:
 
     async def begin(self, order: RestoreOrder) -> None:
         async with self._call("begin_restore", order.snapshot, effect=True) as world:
-            restores.begin(world, order, self._saved(world, order.repository, order.snapshot))
+            saved = self._saved(world, order.repository, order.snapshot)
+            restores.begin(world, order, saved, world.delete_index)
+
+    async def set_closed(self, index: str, *, closed: bool) -> None:
+        async with self._call("close_index" if closed else "open_index", index, effect=True) as world:
+            world.indices[index].closed = closed
 
     async def seen(self) -> RestoresSeen:
         async with self._call("restores") as world:

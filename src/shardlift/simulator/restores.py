@@ -24,6 +24,7 @@ def contents(saved: Mapping[str, SavedIndex]) -> Contents:
     return Contents(
         indices=tuple(sorted(saved)),
         incomplete=frozenset(name for name, one in saved.items() if not one.complete),
+        failures=tuple("primary shard is not allocated" for one in saved.values() if not one.complete),
         sizes={name: one.index.copy_bytes * one.index.primaries for name, one in saved.items()},
     )
 
@@ -37,11 +38,18 @@ def names(cluster: ClusterState) -> dict[str, NameKind]:
     return found
 
 
-def begin(cluster: ClusterState, order: RestoreOrder, saved: Mapping[str, SavedIndex]) -> None:
-    """Create all indices of the order, or none. They are copied one after the other."""
+def begin(
+    cluster: ClusterState, order: RestoreOrder, saved: Mapping[str, SavedIndex], delete: Callable[[str], None]
+) -> None:
+    """Create all indices of the order, or none. They are copied one after the other, and replace closed ones."""
     renaming, taken = Renaming.of_java(order.pattern, order.replacement), names(cluster)
     new = {renaming.apply(name): deepcopy(saved[name]) for name in order.names}
-    if twice := sorted(new.keys() & taken.keys()):
+    replaced = {
+        name: cluster.indices[name]
+        for name, one in new.items()
+        if taken.get(name) is NameKind.CLOSED and cluster.indices[name].primaries == one.index.primaries
+    }
+    if twice := sorted(new.keys() & taken.keys() - replaced.keys()):
         raise EngineError(f"snapshot_restore_exception: cannot restore index [{twice[0]}]", status=_REFUSED)
     aliases = {alias for one in new.values() for alias in one.index.aliases if order.aliases}
     if twice := sorted(alias for alias in aliases if alias in cluster.indices):
@@ -49,8 +57,10 @@ def begin(cluster: ClusterState, order: RestoreOrder, saved: Mapping[str, SavedI
     rate = _BYTES_PER_S * max(sum(node.up and node.holds_data for node in cluster.nodes.values()), 1)
     from_s = cluster.now_s
     for name, one in new.items():
+        if name in replaced:
+            delete(name)
         index = cluster.indices[name] = replace(one.index, name=name, closed=False, data_stream=None, used=False)
-        index.aliases = index.aliases if order.aliases else {}
+        index.aliases = index.aliases if order.aliases else replaced[name].aliases if name in replaced else {}
         for shard in range(index.primaries):
             cluster.shards[name, shard] = Shard()
             cluster.copies += [

@@ -22,13 +22,15 @@ _NOT_FOUND = 404
 _CONCURRENT = 503
 
 
-def begin(cluster: ClusterState, name: str, indices: str) -> None:
+def begin(cluster: ClusterState, name: str, indices: str, *, may_be_empty: bool = False) -> None:
     """Start a snapshot. It does not copy again what an earlier snapshot contains."""
     if cluster.snapshotting:
         raise EngineError(f"a snapshot is already running: {name}", status=_CONCURRENT)
     begun_ms = cluster.wall_ms(cluster.now_s)
     snapshotted = _snapshotted(cluster)
     chosen = _matching(cluster, indices)
+    if not chosen and indices != "*" and not may_be_empty:
+        raise EngineError(f"no index matches {indices}", status=_NOT_FOUND)
     seconds = (
         sum(index.copy_bytes * index.primaries for index in chosen if index.name not in snapshotted) / _BYTES_PER_S
     )
@@ -96,7 +98,9 @@ def observed(cluster: ClusterState, seen: Observation, abandoned: tuple[Abandone
 def listed(cluster: ClusterState, repository: str, detailed: Collection[str] | None) -> tuple[SnapshotSeen, ...]:
     """Return the snapshots. As in the engines, they have times and shards only on request."""
     return tuple(
-        one if detailed is None or name in detailed else SnapshotSeen(name, one.state, one.indices, None, None, 0, 0)
+        one
+        if detailed is None or name in detailed
+        else SnapshotSeen(name, one.state, one.indices, None, None, 0, 0, uuid=one.uuid)
         for name, one in stored(cluster, repository).items()
     )
 
@@ -111,10 +115,7 @@ def _matching(cluster: ClusterState, indices: str) -> list[SimIndex]:
     for word in words:
         if "*" not in word and word not in cluster.indices:
             raise EngineError(f"index_not_found_exception: no such index [{word}]", status=_NOT_FOUND)
-    found = [index for index in cluster.indices.values() if any(fnmatchcase(index.name, word) for word in words)]
-    if not found and indices != "*":
-        raise EngineError(f"no index matches {indices}", status=_NOT_FOUND)
-    return found
+    return [index for index in cluster.indices.values() if any(fnmatchcase(index.name, word) for word in words)]
 
 
 def _time(millis: int) -> datetime:

@@ -24,6 +24,7 @@ from shardlift.store.turns import KEEPS_CANARY_OUT, SPARE
 # Built once, because every journal write uses them. PostgreSQL needs the lock: after a plain SELECT, an old write could
 # commit after a new claim. Renewals of leases do not wait for it. SQLite's write transactions are exclusive, so
 # SQLAlchemy omits it there.
+_ARCHIVED, _KEY_MAX = "archived", 256
 _OWN_LEASE = (
     select(cluster.c.id)
     .where(
@@ -345,6 +346,19 @@ class Journal:
                     note="",
                 )
             )
+
+    async def record_archived(self, task_id: str, layer: str, key: str, described: str) -> None:
+        """Record an archived setting with its value, before you remove it. There is nothing to revert."""
+        values = {"cluster_id": self.lease.cluster_id, "task_id": task_id, "kind": _ARCHIVED, "layer": layer}
+        values |= {"key": key[:_KEY_MAX], "ours": "", "note": described}
+        async with self._fenced() as connection:
+            await connection.execute(insert(setting_change).values(**values, restored=True))
+
+    async def archived(self, task_id: str) -> tuple[str, ...]:
+        """Return what `record_archived` has recorded for this task."""
+        of_task = (setting_change.c.task_id == task_id, setting_change.c.kind == _ARCHIVED)
+        async with self._database.read() as connection:
+            return tuple(sorted({*await connection.scalars(select(setting_change.c.note).where(*of_task))}))
 
     async def open_changes(self) -> tuple[SettingChange, ...]:
         """Return the changes of all tasks of this cluster that we must still revert, in the order to revert them."""

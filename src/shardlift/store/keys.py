@@ -25,6 +25,7 @@ from shardlift.store.codec import from_row
 from shardlift.store.database import Database
 from shardlift.store.encryption import Encryption, key_ids
 from shardlift.store.hooks import reencrypt_clusters
+from shardlift.store.snapshot_objects import reencrypt_snapshot_objects
 from shardlift.store.store import insert_project
 from shardlift.store.tables import access_key, agency, project
 
@@ -115,6 +116,7 @@ class KeyStore:
                     .values(secret=self._encrypted(row.ak, key.sk, viewer=row.viewer), previous_secret=previous)
                 )
             await reencrypt_clusters(connection, self.encryption)
+            await reencrypt_snapshot_objects(connection, self.encryption)
         return len(rows)
 
     async def add(

@@ -222,6 +222,17 @@ snapshot_note = Table(
     Column("automatic", Boolean, nullable=False),
 )
 
+# `cluster_id` is no foreign key, because these rows must outlive a lost cluster.
+snapshot_objects = Table(
+    "snapshot_objects",
+    metadata,
+    Column("project_id", ForeignKey("project.id", ondelete="CASCADE"), primary_key=True),
+    Column("snapshot_uuid", String(128), primary_key=True),
+    Column("cluster_id", String(36), nullable=False),
+    Column("saved_at", UtcTime, nullable=False),
+    Column("encrypted", Text, nullable=False),
+)
+
 node = Table(
     "node",
     metadata,

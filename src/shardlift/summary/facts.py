@@ -38,6 +38,8 @@ def must_act(standing: Standing, *, may_act: bool, answer: str = "No", why: str 
 def users(standing: Standing) -> Fact:
     """Return whether users notice something."""
     label, seen = "Are users affected?", standing.seen
+    if standing.serves_without_data:
+        return Fact(label, "Yes", "They can reach an empty node, and their writes to it will be lost")
     if seen.health is None:
         return Fact(label, *_without_answer(standing))
     if standing.trouble is Trouble.RED or seen.flooded:

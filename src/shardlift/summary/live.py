@@ -45,7 +45,7 @@ def live(standing: Standing) -> Live:
 def _health(standing: Standing) -> str:
     health = standing.seen.health
     if standing.in_downtime:
-        return "down as planned"
+        return "a node is running without its data" if standing.serves_without_data else "down as planned"
     if health is None:
         return "" if standing.seen.since is None else "does not answer"
     if standing.down:
@@ -63,7 +63,7 @@ def _health(standing: Standing) -> str:
 
 
 def _clients(standing: Standing) -> str:
-    if standing.seen.health is None:
+    if standing.seen.health is None and not standing.serves_without_data:
         return "get no answer until the downtime ends" if standing.in_downtime else ""
     fact = users(standing)
     return f"{fact.why[:1].lower()}{fact.why[1:]}"

@@ -2,23 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Any
 
+from shardlift.model.cluster_objects import kind_label
 from shardlift.model.restore import IndexRestore
 from shardlift.text.printed import named
 from shardlift.text.readable import counted, size, some
 
+_ABOUT_INDICES = ("lifecycle_suspension", "ism_assignment", "backing_index")
+
 
 @dataclass(frozen=True, slots=True)
 class RestoreWords:
-    """`state`: running, ok or trouble. `amount`: what is there, a `part` of all. `advice`: after a failure."""
+    """`state`: running, ok or trouble. `amount`: what is there, a `part` of all. `advice`: after a failure.
+
+    `cause`: the first part of the advice.
+    """
 
     state: str
     sentence: str
     amount: str
     part: float
     advice: str = ""
+    cause: str = ""
 
 
 def of_restore(
@@ -44,4 +52,29 @@ def of_restore(
         amount,
         part,
         f"{cause} The cluster is red until you delete these new indices. Then restore them again.",
+        cause,
     )
+
+
+def restore_notes(report: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield each problem of a `RestoreReport` in JSON form, with its remedy. Equal problems are grouped."""
+    groups: dict[tuple[str, str], list[Mapping[str, str]]] = {}
+    for one in report.get("missing", ()):
+        # Each refusal names its own request, but all have one remedy.
+        groups.setdefault((one["kind"] if one["kind"] in _ABOUT_INDICES else "", one["remedy"]), []).append(one)
+    for (kind, remedy), missing in groups.items():
+        subject = some([named(one["name"]) for one in missing]) if kind else f"Missing {object_names(missing)}"
+        yield f"{subject}: {missing[0]['reason']}", remedy
+    for one in report.get("suspended", ()):
+        problem = f"Suspended the policy {named(one['policy'])} for {named(one['index'])}, which it would have deleted."
+        yield problem, f"To resume it, send {one['resume']}"
+    for warning in report.get("warnings", ()):
+        yield warning[0].upper() + warning[1:], ""
+
+
+def object_names(objects: Iterable[Mapping[str, str]]) -> str:
+    """Return a list such as `ingest pipeline a, b; alias c`."""
+    kinds: dict[str, list[str]] = {}
+    for one in objects:
+        kinds.setdefault(one["kind"], []).append(named(one["name"]))
+    return "; ".join(f"{kind_label(kind)} {some(names)}" for kind, names in kinds.items())

@@ -25,6 +25,7 @@ from shardlift.model import (
 )
 from shardlift.model.downtime import back_at, in_downtime
 from shardlift.model.policy import next_opening, open_at
+from shardlift.model.task import WITHOUT_DATA
 from shardlift.model.time_series import TimeSeries
 from shardlift.planning.estimates.eta import Eta, eta
 from shardlift.releases.packages import config_of, unit_of
@@ -142,6 +143,12 @@ class Standing:
     def in_downtime(self) -> bool:
         """Return whether its task has it down on purpose. Then nobody has asked it."""
         return in_downtime(self.task)
+
+    @property
+    def serves_without_data(self) -> bool:
+        """Return whether the task waits because a node has formed a new, empty cluster."""
+        waits = self.task.waits if self.task else None
+        return waits is not None and WITHOUT_DATA in waits.evidence
 
     @property
     def has_returned(self) -> bool:

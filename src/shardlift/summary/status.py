@@ -48,12 +48,14 @@ def facts(standing: Standing, records: Sequence[AuditRecord], *, of_task: bool) 
         yield Fact(
             "health",
             f"{health.status}{' as expected' if expected else ''}",
-            joined((*parts, used and text("{} on disk", size(used))), ", "),
+            joined((*parts, used and text("{} used on the data disks", size(used))), ", "),
         )
         clients = users(standing)
         calm = health.status is Health.GREEN and not seen.flooded and standing.is_idle
         if not calm or (seen.load is not None and (seen.load.searches or seen.load.refused)):
             yield Fact("clients", f"{clients.why[:1].lower()}{clients.why[1:]}")
+    elif standing.serves_without_data:
+        yield from (Fact("health", "a node is running without its data"), Fact("clients", users(standing).why))
     elif standing.in_downtime:
         yield from (Fact("health", "down as planned"), Fact("clients", "get no answer until the downtime ends"))
     if task is not None and (of_task or not standing.is_idle) and standing.phase not in _NO_TASK:

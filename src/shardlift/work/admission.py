@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import uuid
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 
@@ -22,14 +22,16 @@ from shardlift.errors import BusyError, DriverError, RefusedError, ShardliftErro
 from shardlift.execution.backend import Backend
 from shardlift.execution.preparation import prepare_hosts, preparing
 from shardlift.hosts.activity import Activities
-from shardlift.model import Cluster, Image, Plan, Task, TaskKind, TaskStatus
+from shardlift.model import Cluster, Finding, Image, Plan, Severity, Task, TaskKind, TaskStatus
 from shardlift.model.requests import Intent
 from shardlift.model.task import Preparation
 from shardlift.planning.plan.batches import why_alone
+from shardlift.planning.rules.archived_settings import removable_settings
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.store.leases import Lease, Leases, despite_late_renewals
 from shardlift.store.store import Store, require_free, require_idle
 from shardlift.system.clock import Clock
+from shardlift.text.readable import folded
 from shardlift.work.checking.check import check_before_hosts, check_intent, check_rules
 from shardlift.work.checking.earlier_tasks import with_usual_time
 from shardlift.work.checking.reports import CheckReport
@@ -188,7 +190,12 @@ class Admission:
             status=TaskStatus.RUNNING,
             image_id=plan.image_id,
             strategy=plan.strategy,
-            plan=replace(plan, balancing_max_s=self.settings.rejoin_timeout_s),
+            plan=replace(
+                plan,
+                balancing_max_s=self.settings.rejoin_timeout_s,
+                findings=_folded(report.findings),
+                removable_settings=removable_settings(rule_input) if intent.kind is TaskKind.UPGRADING else (),
+            ),
             agency=intent.agency,
             created_at=self.clock.now(),
             ended_at=None,
@@ -198,6 +205,14 @@ class Admission:
             policy=intent.policy,
             at_rest=True,
         )
+
+
+def _folded(warnings: Iterable[Finding]) -> tuple[Finding, ...]:
+    """Return the warnings to store. A large cluster can have the same one for thousands of indices."""
+    return tuple(
+        Finding(one["rule"], Severity.WARN, one["subject"], one["reason"], one["evidence"], one["remedy"])
+        for one in folded((warning.as_dict() for warning in warnings), "`shardlift check --json`")
+    )
 
 
 def required_plan(cluster: Cluster, image: Image, report: CheckReport, kind: TaskKind) -> Plan:

@@ -1,32 +1,51 @@
 """Restores of snapshots: into the same cluster, or into another one of its project.
 
-The engine does the work, and alone knows how it stands. So Shardlift stores nothing, and its end stops no restore.
+The engine copies the shards, and alone knows the progress. So Shardlift stores no restore, and its end stops none.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Collection, Coroutine, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from enum import StrEnum
 from http import HTTPStatus
 
 from shardlift.access.audit import note
-from shardlift.access.rights import Right, guarded, needs
+from shardlift.access.rights import Right, guarded, needs, require
 from shardlift.engine.protocol import Engine
-from shardlift.errors import BusyError, EngineError, NotFoundError, RefusedError, wrong_value
+from shardlift.errors import BusyError, EngineError, NotFoundError, RefusedError, ShardliftError, wrong_value
 from shardlift.execution.backend import Backend
-from shardlift.model import Cluster, SnapshotSeen, SnapshotState
-from shardlift.model.restore import IndexRestore, RestoreOrder
+from shardlift.model import Cluster, EngineKind, SnapshotSeen, SnapshotState, Version
+from shardlift.model.abandoned_history import locate, mark_unsafe
+from shardlift.model.cluster_objects import ClusterObjects
+from shardlift.model.restore import (
+    NO_INDICES,
+    Contents,
+    IndexRestore,
+    NameKind,
+    RestoreOptions,
+    RestoreOrder,
+    RestoreReport,
+)
 from shardlift.model.values import WrongValueError, listed
 from shardlift.model.values.renaming import Renaming
-from shardlift.planning.restore import RestorePlan, plan_restore, require_readable, require_room
+from shardlift.planning.restore import RestoreContext, RestorePlan, plan_restore, require_readable, require_room
+from shardlift.store.encryption import EncryptionError
 from shardlift.store.leases import Held, Lease
+from shardlift.store.snapshot_objects import SnapshotObjectStore
 from shardlift.store.store import Store
+from shardlift.system.clock import Clock
 from shardlift.text.printed import command, named
 from shardlift.text.readable import some
-from shardlift.work.snapshots import acting, check_indices, own_snapshot
+from shardlift.work.admission import Patience
+from shardlift.work.restore_completion import Completion
+from shardlift.work.restore_overwrite import Overwrite
+from shardlift.work.snapshots import Snapshots, acting, check_indices, own_snapshot
+
+_FIRST_FEATURES_ONLY = Version(8, 0, 0)
 
 
 class RestoreStatus(StrEnum):
@@ -39,11 +58,19 @@ class RestoreStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Begun:
-    """A restore that the engine has accepted."""
+    """A restore that the engine has accepted. `safety_snapshot`: contains what it replaces."""
 
     snapshot: str
     target: Cluster
     plan: RestorePlan
+    report: RestoreReport
+    safety_snapshot: str | None
+
+    @property
+    def has_aliases(self) -> bool:
+        """Whether the restored indices have the aliases that they had in the snapshot."""
+        kinds = {one.kind for one in self.report.created} - {one.kind for one in self.report.missing}
+        return self.plan.aliases or "alias" in kinds
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,8 +105,20 @@ class Standings:
 class Restores:
     """The restores of all clusters. `held` takes a cluster's lease."""
 
-    def __init__(self, store: Store, backend: Backend, held: Held) -> None:
+    def __init__(
+        self,
+        store: Store,
+        objects: SnapshotObjectStore,
+        snapshots: Snapshots,
+        backend: Backend,
+        clock: Clock,
+        *,
+        held: Held,
+    ) -> None:
         self._store = store
+        self._objects = objects
+        self._snapshots = snapshots
+        self._clock = clock
         self._backend = backend
         self._held = held
 
@@ -91,39 +130,99 @@ class Restores:
         return Standings(_by_snapshot(seen.restored), seen.indices)
 
     @needs(Right.TAKE_SNAPSHOTS)
-    async def begin(self, source: Cluster, ref: str, *, into: str = "", indices: str = "", renaming: Renaming) -> Begun:
-        """Start to restore a snapshot, given by id or name, and return while the engine works.
+    async def begin(
+        self,
+        source: Cluster,
+        ref: str,
+        *,
+        into: str = "",
+        indices: str = "",
+        renaming: Renaming,
+        options: RestoreOptions | None = None,
+        patience: Patience | None = None,
+    ) -> Begun:
+        """Start to restore a snapshot, given by id or name, and return while the engine copies its shards.
 
-        `into`: another cluster of the project. `indices`: names and patterns joined by commas; all by default. Raises
-        UsageError, NotFoundError, BusyError while a task runs on the target, RefusedError and EngineError.
+        `into`: another cluster of the project. `indices`: names and patterns joined by commas; all by default.
+        `patience`: how long the safety snapshot may take. Raises UsageError, NotFoundError, BusyError while a task runs
+        on the target, NotPermittedError, RefusedError and EngineError.
         """
         note("snapshot.restore", project_id=source.project_id, cluster_id=source.id)
-        indices = ",".join(listed(indices))
+        options, indices = options or RestoreOptions(), ",".join(listed(indices))
+        if options.replace or options.global_state or options.feature_states:
+            require(Right.OVERWRITE)
         check_indices(indices)
         target = await self._store.cluster(into, source.project_id) if into else source
         note("snapshot.restore", cluster_id=target.id)
-        try:
-            async with self._backend.engine(source) as engine:
-                repository, snapshot = await _found(source, engine, ref)
-        except EngineError as error:
-            if error.may_pass and target.id != source.id:
-                instead = command("shardlift snapshot restore {} {}", target.name, ref)
-                error.remedy = f"if {source.name} is lost, `{instead}` looks in the repositories of {target.name}"
-            raise
+        repository, snapshot = await self._find(source, target, ref)
         note("snapshot.restore", subject=snapshot.name if target.id == source.id else f"{source.name}/{snapshot.name}")
         _require_finished(snapshot, source)
+        saved, warnings = await self._saved_objects(source, snapshot)
         async with acting(self._store, self._backend, self._held, target) as (engine, lease):
             nodes, settings = await asyncio.gather(engine.nodes_with_load(), engine.settings(defaults=True))
             require_readable(snapshot, target.name, nodes)
             if target.id != source.id:
                 repository = await _shared(engine, snapshot, source, target)
-            contents = await engine.restores.contents(repository, snapshot.name)
-            plan = plan_restore(contents, indices, renaming, await engine.restores.names())
-            require_room(plan, target.name, nodes, settings)
-            order = RestoreOrder(
-                repository, snapshot.name, plan.names, plan.aliases, renaming.pattern, renaming.replacement
+            contents, taken = await engine.restores.contents(repository, snapshot.name), await engine.restores.names()
+            oldest = min(nodes, key=lambda node: node.release)
+            has_streams = NameKind.DATA_STREAM in taken.values()
+            streams = (await engine.objects.read(oldest.engine)).data_streams if has_streams else {}
+            features_only = oldest.engine is EngineKind.ELASTICSEARCH and oldest.version >= _FIRST_FEATURES_ONLY
+            plan = plan_restore(
+                contents, indices, renaming, taken, RestoreContext(options, saved, streams, features_only)
             )
-            return Begun(snapshot.name, target, await _ordered(engine, lease, order, plan, target))
+            require_room(plan, target.name, nodes, settings)
+            overwrite = Overwrite(self._snapshots, self._clock, engine, lease, target, plan, taken, streams)
+            confirm = target.name if into and options.confirm == into else options.confirm
+            safety_snapshot = await overwrite.prepare(confirm, patience)
+            order = _order(repository, snapshot.name, plan, renaming, contents)
+            completion = Completion(engine, lease, target, snapshot.name, saved, oldest)
+
+            async def restore() -> Begun:
+                async with overwrite.closed():
+                    followed = await _ordered(engine, lease, order, plan, target)
+                await overwrite.wait_for_login()
+                everything = indices in {"", "*", NO_INDICES} and not renaming.pattern
+                report = await completion.run(followed, contents, self._clock.now(), everything=everything)
+                report = replace(report, warnings=(*warnings, *report.warnings))
+                return Begun(snapshot.name, target, followed, report, safety_snapshot)
+
+            return await _uninterrupted(restore())
+
+    async def _find(self, source: Cluster, target: Cluster, ref: str) -> tuple[str, SnapshotSeen]:
+        try:
+            async with self._backend.engine(source) as engine:
+                repository, snapshot = await _found(source, engine, ref)
+                if histories := (await self._store.cluster(source.id)).abandoned:
+                    location = locate((await engine.repository_definitions()).get(repository, {}))
+                    marked = mark_unsafe(histories, location, await engine.snapshots(repository))
+                    snapshot = next((one for one in marked if one.name == snapshot.name), snapshot)
+        except EngineError as error:
+            if error.may_pass and target.id != source.id:
+                instead = command("shardlift snapshot restore {} {}", target.name, ref)
+                error.remedy = f"if {source.name} is lost, `{instead}` looks in the repositories of {target.name}"
+            raise
+        return repository, snapshot
+
+    async def _saved_objects(self, source: Cluster, snapshot: SnapshotSeen) -> tuple[ClusterObjects | None, list[str]]:
+        """Return what Shardlift saved with the snapshot, and the warnings about the snapshot."""
+        unsafe = "this snapshot is unsafe after a rollback: it may fail to restore, or contain discarded documents"
+        warnings = [unsafe] if snapshot.unsafe else []
+        try:
+            return await self._objects.load(source.project_id, snapshot.uuid), warnings
+        except EncryptionError:
+            return None, [*warnings, "the master key cannot decrypt the templates and aliases saved with this snapshot"]
+
+
+async def _uninterrupted(work: Coroutine[object, object, Begun]) -> Begun:
+    """Finish the work before a cancellation takes effect, unless there is a second one."""
+    task = asyncio.ensure_future(work)
+    try:
+        return await asyncio.shield(task)
+    except asyncio.CancelledError:
+        with suppress(ShardliftError):
+            await task
+        raise
 
 
 def renaming_of(template: str) -> Renaming:
@@ -174,21 +273,35 @@ async def _shared(engine: Engine, snapshot: SnapshotSeen, source: Cluster, targe
     return min(holders)
 
 
+def _order(repository: str, snapshot: str, plan: RestorePlan, renaming: Renaming, contents: Contents) -> RestoreOrder:
+    order = RestoreOrder(repository, snapshot, plan.names, plan.aliases, renaming.pattern, renaming.replacement)
+    features = plan.feature_states if contents.feature_states and plan.overwrites else None
+    return replace(order, global_state=plan.global_state, feature_states=features)
+
+
 async def _ordered(
     engine: Engine, lease: Lease, order: RestoreOrder, plan: RestorePlan, target: Cluster
 ) -> RestorePlan:
     """Give the order, and return the plan that the engine follows."""
+    if not (plan.names or plan.overwrites):
+        return plan
     lease.check()
     try:
         await engine.restores.begin(order)
     except EngineError as error:
+        if error.status == HTTPStatus.FORBIDDEN and order.global_state and target.engine is EngineKind.OPENSEARCH:
+            raise RefusedError(
+                f"the security plugin of {target.name} allows only its admin certificate to restore the global state",
+                remedy="restore without the global state; or adopt the cluster again, with that certificate as "
+                "--client-cert",
+            ) from None
         if error.status == HTTPStatus.FORBIDDEN:
             role = command("shardlift cluster role {} --upgrade", target.engine)
             remedy = f"give the login of {target.name} the roles that `{role}` prints"
             raise RefusedError(f"{target.name} refuses the restore: {error.message}", remedy=remedy) from None
         # The names were free. If they come from the snapshot now, only the answer was lost.
         restored = {one.index for one in (await engine.restores.seen()).restored if one.snapshot == order.snapshot}
-        if restored.issuperset(plan.indices.values()):
+        if plan.names and restored.issuperset(plan.indices.values()) and await _are_open(engine, plan.replaced):
             return plan
         if error.status != HTTPStatus.BAD_REQUEST:
             error.remedy = f"it may still begin: see `{command('shardlift snapshot list {}', target.name)}`"
@@ -199,6 +312,11 @@ async def _ordered(
             f"{target.name} refuses the restore: {error.message}", remedy="nothing has changed; leave out what it names"
         ) from None
     return plan
+
+
+async def _are_open(engine: Engine, indices: Collection[str]) -> bool:
+    kinds = await engine.restores.names() if indices else {}
+    return all(kinds.get(index) is NameKind.INDEX for index in indices)
 
 
 def _by_snapshot(restored: Iterable[IndexRestore]) -> tuple[Standing, ...]:

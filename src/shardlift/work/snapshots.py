@@ -1,8 +1,8 @@
 """Snapshots of clusters: taken on request and by policy, listed, and deleted.
 
-The engine says which snapshots exist. Shardlift keeps only what engines do not: descriptions, and which snapshots were
-automatic. All snapshots of a cluster go to one repository: a folder that its nodes share, or one that an adopted
-cluster has already.
+The engine says which snapshots exist. Shardlift keeps only what engines do not report: descriptions, which
+snapshots were automatic, and the cluster's objects at that time. All snapshots of a cluster go to one repository: a
+folder that its nodes share, or one that an adopted cluster has already.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import re
 import uuid
 from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from dataclasses import replace
 from datetime import timedelta
 
 import structlog
@@ -27,10 +28,13 @@ from shardlift.hosts.protocol import Provisioner, able
 from shardlift.model import FREQUENCIES, Cluster, Snapshot, SnapshotSeen, SnapshotSettings, SnapshotState, parse_period
 from shardlift.model.abandoned_history import DIRECTORY_PREFIX, affected_since, locate, mark_unsafe, taken_since
 from shardlift.model.backups import REPOSITORY, Mount, own_repository
+from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.values import listed, spelled
 from shardlift.model.values.names import did_you_mean
 from shardlift.planning.rules.backups import rotation_remedy
+from shardlift.store.encryption import EncryptionError
 from shardlift.store.leases import Held, Lease
+from shardlift.store.snapshot_objects import SnapshotObjectStore
 from shardlift.store.snapshots import AutomaticSnapshots, Note, SnapshotStore
 from shardlift.store.store import Store, require_free
 from shardlift.store.way_back import WayBackJournal
@@ -42,6 +46,7 @@ from shardlift.work.repository_rotation import Rotation, rotate_repositories
 _SNAPSHOTS_MAX = 500
 _KEEP_DAYS_MAX = 90
 _LOOK_S = 30.0
+_ALL_OBJECTS = "templates, pipelines, scripts, policies and aliases"
 _INDICES_MAX = 1024
 _NAME = re.compile(r"[a-z][a-z0-9_-]{3,63}")
 _PREFIX = re.compile(r"[a-z][a-z0-9_-]{0,31}")
@@ -60,8 +65,18 @@ class NoRepositoryError(RefusedError):
 class Snapshots:
     """The snapshots of all clusters. `held` takes a cluster's lease: nobody else acts on the cluster meanwhile."""
 
-    def __init__(self, kept: SnapshotStore, store: Store, backend: Backend, clock: Clock, held: Held) -> None:
+    def __init__(
+        self,
+        kept: SnapshotStore,
+        objects: SnapshotObjectStore,
+        store: Store,
+        backend: Backend,
+        clock: Clock,
+        *,
+        held: Held,
+    ) -> None:
         self._kept = kept
+        self._objects = objects
         self._store = store
         self._backend = backend
         self._clock = clock
@@ -116,6 +131,15 @@ class Snapshots:
             return await self._create(lease, cluster, engine, name, Note(description))
 
     @needs(Right.TAKE_SNAPSHOTS)
+    async def create_partial(
+        self, lease: Lease, cluster: Cluster, name: str, about: Note, indices: Sequence[str]
+    ) -> None:
+        """Start a snapshot of the global state, and of all that is readable of these indices. Raises as `create`."""
+        async with self._backend.engine(cluster) as engine:
+            await self._require_safe(cluster, engine)
+            await self._create(lease, cluster, engine, name, about, indices=",".join(indices) or "-*", partial=True)
+
+    @needs(Right.TAKE_SNAPSHOTS)
     async def delete(self, cluster: Cluster, ref: str) -> None:
         """Delete a snapshot, given by id or name. One that runs is stopped.
 
@@ -127,7 +151,7 @@ class Snapshots:
             note("snapshot.delete", subject=found.seen.name)
             repository = await _repository(cluster, engine)
             await verify_repositories(engine, self._journal(lease), repository)  # while the snapshot is still evidence
-            await _delete(lease, cluster, engine, [found])
+            await self._delete(lease, cluster, engine, [found])
             await verify_repositories(engine, self._journal(lease), repository)
 
     @needs(Right.ROLL_BACK)
@@ -151,7 +175,7 @@ class Snapshots:
         _check_settings(settings)
         if delete_automatic:
             async with self._acting(cluster) as (engine, lease):
-                await _delete(
+                await self._delete(
                     lease, cluster, engine, [one for one in await self._automatic(cluster, engine) if one.automatic]
                 )
         before = cluster.snapshots
@@ -217,14 +241,22 @@ class Snapshots:
             if one in newest or one.seen.started_at is None or one.seen.started_at >= before:
                 continue
             try:
-                await _delete(lease, cluster, engine, [one])
+                await self._delete(lease, cluster, engine, [one])
             except (EngineError, RefusedError) as error:  # no reason to go without a new snapshot
                 _log.warning("old snapshot stays", cluster=cluster.name, snapshot=one.seen.name, error=error.message)
 
     # inside
 
     async def _create(
-        self, lease: Lease, cluster: Cluster, engine: Engine, name: str, about: Note, *, indices: str = ""
+        self,
+        lease: Lease,
+        cluster: Cluster,
+        engine: Engine,
+        name: str,
+        about: Note,
+        *,
+        indices: str = "",
+        partial: bool = False,
     ) -> Snapshot:
         repository = await _repository(cluster, engine, writes=True)
         listed = await engine.snapshots(repository, ())
@@ -247,9 +279,10 @@ class Snapshots:
         await verify_repositories(engine, self._journal(lease), repository)
         # The note comes first: if the answer is lost or we crash, an automatic snapshot must still expire.
         await self._kept.write_note(cluster.id, name, about, names)
+        objects = await _read_objects(cluster, engine)
         lease.check()
         try:
-            await engine.take_snapshot(repository, name, indices or "*")
+            await engine.take_snapshot(repository, name, indices or "*", partial=partial)
         except EngineError as error:
             if error.status == 404:  # noqa: PLR2004  # what HTTP calls not found
                 known = sorted({copy.index for copy in await engine.shards()})
@@ -262,7 +295,28 @@ class Snapshots:
         begun = await self._find(cluster, engine, name)
         if begun is None:
             raise EngineError(f"the engine accepted snapshot {name}, but does not list it", remedy="try again")
-        return begun
+        if objects is not None:
+            try:
+                await self._objects.save(
+                    cluster, begun.seen.uuid, objects, self._clock.now(), {one.uuid for one in listed}
+                )
+            except (EncryptionError, UsageError) as error:
+                _log.warning("cannot save templates and aliases", cluster=cluster.name, error=error.message)
+                objects = None
+        return replace(begun, skipped=(_ALL_OBJECTS,) if objects is None else objects.unreadable)
+
+    async def _delete(self, lease: Lease, cluster: Cluster, engine: Engine, snapshots: Sequence[Snapshot]) -> None:
+        """Delete these snapshots, or none if an index needs one. Elasticsearch itself would delete it all the same."""
+        if not snapshots:
+            return
+        mounts = await engine.mounts()
+        for one in snapshots:
+            _require_unneeded(one.seen, mounts)
+        repository = await _repository(cluster, engine)
+        for one in snapshots:
+            lease.check()
+            await engine.delete_snapshot(repository, one.seen.name)
+            await self._objects.delete(cluster.project_id, one.seen.uuid)
 
     async def _require_safe(self, cluster: Cluster, engine: Engine) -> None:
         """Raise RefusedError if a new snapshot could reuse files from the history that a rollback abandoned."""
@@ -385,17 +439,13 @@ def _unknown(cluster: Cluster, known: Sequence[Snapshot], ref: str) -> NotFoundE
     )
 
 
-async def _delete(lease: Lease, cluster: Cluster, engine: Engine, snapshots: Sequence[Snapshot]) -> None:
-    """Delete these snapshots, or none if an index needs one. Elasticsearch itself would delete it all the same."""
-    if not snapshots:
-        return
-    mounts = await engine.mounts()
-    for one in snapshots:
-        _require_unneeded(one.seen, mounts)
-    repository = await _repository(cluster, engine)
-    for one in snapshots:
-        lease.check()
-        await engine.delete_snapshot(repository, one.seen.name)
+async def _read_objects(cluster: Cluster, engine: Engine) -> ClusterObjects | None:
+    """Return None after an error: a snapshot without them is better than none."""
+    try:
+        return await engine.objects.read(cluster.engine)
+    except EngineError as error:
+        _log.warning("cannot read templates and aliases", cluster=cluster.name, error=error.message)
+        return None
 
 
 def _require_unneeded(snapshot: SnapshotSeen, mounts: Sequence[Mount]) -> None:

@@ -15,11 +15,13 @@ from typing import Any
 
 import pytest
 
+from shardlift.errors import EngineError
 from shardlift.execution.executor import Event
 from shardlift.images.catalogue import Catalogue
 from shardlift.model import Node, Policy, StepStatus, Strategy, Task, TaskStatus
 from shardlift.model.requests import UpgradeRequest
 from shardlift.planning.advice.runbook import Action
+from shardlift.planning.rules.archived_settings import archived_removal, remove_all_archived
 from shardlift.planning.rules.placement import searchable_snapshots
 from tests.engine import plugin
 from tests.engine.blocking_states import ALLOCATION, PIN, index_settings, new_index, persistent
@@ -209,20 +211,26 @@ async def an_archived_setting(managed: ManagedCluster, before: dict[str, Any]) -
     """OpenSearch 3 does not know a setting of OpenSearch 2. Archived settings prevent all changes of settings."""
     say("---- no_archived_settings ----")
     task = (await managed.service.tasks(managed.cluster_id)).items[0]
-    assert "no_archived_settings" in (task.fail_message or ""), task.fail_message
-    key = f"archived.{UNKNOWN_LATER}"
-    assert key in (await managed.settings())["persistent"]
-    report = await managed.check(_NEXT, _DRAIN)
-    (found,) = report.blocking
-    say(str(found))
-    assert found.rule == "no_archived_settings"
-    assert key in found.evidence
-    await managed.rest(*request_in(found.remedy))
-    await managed.drive()
+    assert f"{UNKNOWN_LATER}=" in (task.fail_message or ""), "the task lists the value that it has removed"
     del before["persistent"][UNKNOWN_LATER]
-    assert await managed.settings() == before, "Shardlift restores the settings now"
+    assert await managed.settings() == before
     await managed.green()
     await managed.passes(_NEXT, _DRAIN)
+
+
+async def test_the_printed_requests_remove_archived_cluster_settings() -> None:
+    """A node that is upgraded without Shardlift archives the setting."""
+    async with real_cluster(_SOURCE, count=1) as real, managed_cluster(real) as managed:
+        await managed.rest(*persistent(**{UNKNOWN_LATER: "20s"}))
+        await install(managed, real.nodes[0].name, _TARGET)
+        await managed.green()
+        settings = await real.engine.settings()
+        assert settings.archived
+        with pytest.raises(EngineError, match="archived"):
+            await real.engine.put_setting("persistent", "indices.recovery.max_bytes_per_sec", "41mb")
+        for remedy in (archived_removal(settings), remove_all_archived()):
+            await managed.rest(*request_in(remedy))
+        await real.engine.put_setting("persistent", "indices.recovery.max_bytes_per_sec", "41mb")
 
 
 async def test_an_archived_setting_of_an_index_is_removed() -> None:

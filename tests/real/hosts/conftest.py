@@ -14,7 +14,7 @@ from tests.hosts.rack import Rack
 
 CreateCluster = Callable[..., Books]
 
-_MINIMAL_HOST = "sudo rm /usr/bin/python3* /usr/bin/dnf* /usr/bin/rpm* /usr/bin/cpio"  # the agent must not need them
+MINIMAL_HOST = "sudo rm /usr/bin/python3* /usr/bin/dnf* /usr/bin/rpm* /usr/bin/cpio"  # the agent must not need them
 
 
 @pytest.fixture(scope="session")
@@ -30,7 +30,7 @@ def create_cluster(rack: Rack, tmp_path: Path) -> CreateCluster:
     def create_on(count: int, settings: Mapping[str, object] | None = None, prepare: str = "") -> Books:
         books = Books(rack, tmp_path, hosts=HOSTS[:count])
         books.boot(saved=False)
-        script = f"set -e\n{_MINIMAL_HOST}\n{prepare}\n{INSTALL}"
+        script = f"set -e\n{MINIMAL_HOST}\n{prepare}\n{INSTALL}"
         create(books, partial(install, more={**books.discovery, **(settings or {})}, script=script))
         return books
 

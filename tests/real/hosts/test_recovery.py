@@ -10,14 +10,23 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.engine.secured import ADMIN
+from tests.engine.application import PRODUCTS
+from tests.engine.secured import ADMIN, LOGIN
 from tests.engine.shelves import Shelves
+from tests.hosts import full_cluster
 from tests.hosts.books import VERSION, Books
 from tests.hosts.file_system import list_differences, record_files
+from tests.hosts.full_cluster import (
+    application_of,
+    create_full_cluster,
+    grant_printed_roles,
+    register_repository,
+    store_dropped_setting,
+)
 from tests.hosts.operators import operating
-from tests.hosts.rack import BACKUPS
+from tests.hosts.rack import BACKUPS, Rack
 from tests.hosts.upgrades import REPLACED, node_ids, nothing_left, start_times, versions_of
-from tests.real.hosts.conftest import CreateCluster
+from tests.real.hosts.conftest import MINIMAL_HOST, CreateCluster
 from tests.support.hosts.certificates import trusting
 
 _TARGET = "3.4.0"
@@ -38,25 +47,35 @@ def replace_certificate(books: Books, name: str) -> None:
         books.rack.run("h1", f"sudo tee {_CERTIFICATE}.{suffix}", books.ca.with_name(f"{name}.{suffix}").read_bytes())
 
 
-def test_upgrade_and_rollback_stop_the_node_only_after_a_successful_rehearsal(
-    create_cluster: CreateCluster, fast_home: Path, monkeypatch: pytest.MonkeyPatch
+def test_the_application_works_after_a_rehearsed_upgrade_a_rollback_and_a_restore(
+    rack: Rack, tmp_path: Path, fast_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    books = create_cluster(1)
-    rack = books.rack
-    upgrade = ("upgrade", "books", "--to", _TARGET, "--downtime", "--watch")
+    """The full packages. A node stops only after a successful rehearsal."""
+    books, target = create_full_cluster(rack, tmp_path, 1, MINIMAL_HOST), full_cluster.TARGET
+    app = application_of(books)
+    upgrade = ("upgrade", "books", "--to", target, "--downtime", "--backup-check", "--watch")
     rollback = ("task", "rollback", "books", "--yes", "--watch")
     rack.run("h1", "sudo chmod -R u=rwX,g=rX,o= /etc/opensearch")  # as each package installation does
+    register_repository(books, tmp_path.name)
+    grant_printed_roles(books, fast_home, LOGIN[0])
     with operating(books, fast_home, monkeypatch) as operator, open_shelves(books) as shelves:
+        app.install()
         shelves.fill()
+        store_dropped_setting(books)
+        operator.run("snapshot", "create", "books", "--name", "before")
         documents, files, started = shelves.documents(), record_files(rack, "h1"), start_times(books)
+        settings = shelves.call("GET", "/_cluster/settings")
 
         rack.run("h1", f"echo 'no.such.setting: 1' | sudo tee -a {_SETTINGS}")
         assert "unknown setting [no.such.setting]" in operator.run(*upgrade, code=3)
         assert start_times(books) == started
 
         rack.run("h1", f"sudo sed -i /no.such.setting/d {_SETTINGS}")
-        assert "the copy was up" in operator.run(*upgrade)
-        assert (versions_of(books), shelves.documents()) == ([_TARGET], documents)
+        printed = operator.run(*upgrade)
+        assert ("the copy was up" in printed, "[no_archived_settings]" in printed) == (True, True)
+        assert (versions_of(books), shelves.documents()) == ([target], documents)
+        assert not any(shelves.call("GET", "/_cluster/settings").values())
+        app.check()
         shelves.change()
         newer, started = shelves.documents(), start_times(books)
 
@@ -66,13 +85,19 @@ def test_upgrade_and_rollback_stop_the_node_only_after_a_successful_rehearsal(
 
         replace_certificate(books, "h1-renewed")
         operator.run(*rollback)
-        assert (versions_of(books), shelves.documents()) == ([VERSION], documents)
-        assert not any(shelves.call("GET", "/_cluster/settings").values())
+        assert (versions_of(books), shelves.documents()) == ([books.version], documents)
+        assert shelves.call("GET", "/_cluster/settings") == settings
         asyncio.run(nothing_left(rack, books.hosts, recovered=True))
-    assert rack.run("h1", f"sudo cat {_CERTIFICATE}.pem") == books.ca.with_name("h1-renewed.pem").read_text()
-    allowed = ("/var/lib/opensearch/nodes/0/*", f"{REPLACED}*", f"{_CERTIFICATE}.pem", f"{_CERTIFICATE}.key")
-    differences = list_differences(files, record_files(rack, "h1"), allowed)
-    assert not differences, "\n".join(differences)
+        assert rack.run("h1", f"sudo cat {_CERTIFICATE}.pem") == books.ca.with_name("h1-renewed.pem").read_text()
+        allowed = ("/var/lib/opensearch/nodes/0/*", f"{REPLACED}*", f"{_CERTIFICATE}.pem", f"{_CERTIFICATE}.key")
+        differences = list_differences(files, record_files(rack, "h1"), allowed)
+        assert not differences, "\n".join(differences)
+        app.check()
+
+        app.user("DELETE products/_doc/1?refresh=true")
+        app.admin("DELETE _ingest/pipeline/prices")
+        operator.run("snapshot", "restore", "books", "before", "--indices", PRODUCTS, "--replace", "--yes")
+        app.check()
 
 
 def test_a_repository_below_the_data_path_still_restores_after_a_rejection(

@@ -111,7 +111,7 @@ def role(
     as_json: AsJson = False,
 ) -> None:
     """Print the smallest role with which `shardlift check URL` can read a secured cluster, ready to paste."""
-    from shardlift.engine.roles import comparison_role, role_of, way_back_role  # noqa: PLC0415 - rarely needed
+    from shardlift.engine.roles import comparison_role, restore_role, role_of, way_back_role  # noqa: PLC0415 - slow
 
     found = role_of(engine, upgrades=upgrade)
     if as_json:
@@ -119,6 +119,7 @@ def role(
         return
     further = way_back_role(engine) if upgrade else None
     roles = {"shardlift": found} | ({} if further is None else {"shardlift_way_back": further})
+    roles |= {"shardlift_restore": restore_role(engine)} if upgrade else {}
     roles |= {"shardlift_compare": comparison_role(engine)} if compare else {}
     if engine is EngineKind.OPENSEARCH:
         put_role = "PUT _plugins/_security/api/roles/{}"
@@ -130,6 +131,8 @@ def role(
     sys.stdout.write(f"{put_user}\n{json.dumps({'password': 'CHOOSE-ONE', key: [*roles]})}\n")
     if further is not None:
         say("only restores and rollbacks need the role shardlift_way_back, which may also write documents")
+    if upgrade:
+        say("only snapshots and restores need the role shardlift_restore, which may also change and delete indices")
     if upgrade and not compare:
         say("without a snapshot, `shardlift compare` must also read documents: --compare adds that role")
 

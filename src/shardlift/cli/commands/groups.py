@@ -12,7 +12,7 @@ import typer
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import Session, next_step
 from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.output import print_json, say, stdout
+from shardlift.cli.display.output import print_json, print_warnings, say, stdout
 from shardlift.cli.display.questions import at_terminal
 from shardlift.cli.display.watch import INTERRUPTED, watch_upgrade_path
 from shardlift.cli.options.completion import cluster_names
@@ -53,7 +53,8 @@ def upgrade_group(
         _ask(client.post("groups", "checks", body=body), reindex=body["reindex"], as_json=as_json)
     group = client.post("groups", body=body)
     if watch:
-        return _watch_group(session, group, refs[-1], as_json=as_json)
+        return _watch_group(session, group, refs[-1], as_json=as_json)  # each task prints its warnings
+    print_warnings(group, refs[0] if len(refs) == 1 else "")
     _print_begun(group, as_json=as_json)
     say(next_step(session, command("shardlift route watch {}", refs[-1])))
     return 0

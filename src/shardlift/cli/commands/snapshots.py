@@ -13,9 +13,10 @@ from shardlift.cli.connection.client import Document
 from shardlift.cli.connection.session import client_of
 from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.output import AsJson, print_json, print_table, say, stdout
+from shardlift.cli.display.questions import at_terminal, require_name
 from shardlift.cli.display.restores import followed, print_outcome, print_standings
 from shardlift.cli.options.common import ClusterRef
-from shardlift.errors import NotFoundError, ShardliftError
+from shardlift.errors import EngineError, NotFoundError, ShardliftError, UsageError
 from shardlift.model import SnapshotState
 from shardlift.text.printed import command, named
 from shardlift.text.readable import counted, moment
@@ -44,11 +45,13 @@ def create(
     called = name or f"snapshot-{datetime.now(UTC):%Y%m%d-%H%M%S}"
     body = {"name": called, "description": description, "indices": indices}
     taken = client.post("clusters", cluster, "snapshots", body=body)
+    if skipped := taken.get("skipped"):
+        say(f"warning: could not save the {' and '.join(skipped)}; see `shardlift docs restore#permissions`")
     while taken["state"] == SnapshotState.RUNNING and not no_wait:  # the engine ends each snapshot
         client.sleep(_LOOK_S)
         taken = _found(taken, client.get("clusters", cluster, "snapshots")["snapshots"])
     if as_json:
-        print_json(taken)
+        print_json(taken | ({"skipped": skipped} if skipped else {}))
     else:
         _answer(taken, cluster)
     if taken["state"] in {SnapshotState.PARTIAL, SnapshotState.FAILED} or taken.get("unsafe"):
@@ -80,18 +83,43 @@ def restore(
     into: Annotated[str, typer.Option(help="Another cluster of the project that has the repository.")] = "",
     indices: Annotated[str, typer.Option(help="Indices and data streams, such as '*,-logs-*'. By default all.")] = "",
     rename: Annotated[str, typer.Option(help="New names, such as 'restored-*'. The star is the old name.")] = "",
+    replace: Annotated[
+        bool, typer.Option("--replace", help="Overwrite existing indices, after a safety snapshot.")
+    ] = False,
+    global_state: Annotated[
+        bool, typer.Option("--global-state", help="Replace cluster settings, templates, pipelines and scripts.")
+    ] = False,
+    feature_states: Annotated[str, typer.Option(help="Elasticsearch feature states to replace, such as kibana.")] = "",
+    yes: Annotated[bool, typer.Option("--yes", help="Replace without prompting for confirmation.")] = False,
     no_wait: Annotated[bool, typer.Option("--no-wait", help="Return while the restore runs.")] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Restore indices from a snapshot, and wait for their primaries. It overwrites nothing. Exit code 1 if it fails."""
-    client, body = client_of(context), {"into": into, "indices": indices, "rename": rename}
-    begun = client.post("clusters", cluster, "snapshots", snapshot, "restore", body=body)
+    """Restore indices, with the aliases, templates, pipelines and scripts that are missing. Exit code 1 if it fails."""
+    client, path = client_of(context), ("clusters", cluster, "snapshots", snapshot, "restore")
+    options = {"replace": replace, "global_state": global_state, "feature_states": feature_states}
+    body: Document = {"into": into, "indices": indices, "rename": rename}
+    body |= {name: value for name, value in options.items() if value}  # an older server rejects these fields
+    try:
+        begun = client.post(*path, body=body)
+    except UsageError as error:
+        if error.field != "confirm":
+            raise
+        target = into or client.get("clusters", cluster, states=False)["name"]
+        if not yes:
+            _confirm(error.message, target)
+        say("taking a safety snapshot of what is still readable")
+        begun = client.post(*path, body=body | {"confirm": target})
     try:
         words = None if no_wait else followed(client, begun)
     except KeyboardInterrupt:
         shows = command("shardlift snapshot list {}", begun["cluster"])
         say(f"the engine continues the restore; `{shows}` shows how it stands")
         raise typer.Exit(_INTERRUPTED) from None
+    except EngineError as error:
+        if "security" not in begun.get("feature_states", ()):
+            raise
+        say(f"warning: {error.message}. The snapshot may lack Shardlift's account: create it again")
+        words = None
     if as_json:
         status = "RUNNING" if words is None else _ENDS[words.state]
         print_json(begun | {"status": status, "problem": (words and words.advice) or None})
@@ -133,6 +161,14 @@ def rotate(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False)
         sheet.text(f"{name} now writes to {location}. Its earlier snapshots are in the read-only repository {archive}.")
     sheet.text("Take a new snapshot now. It will be a full copy:")
     sheet.command(command("shardlift snapshot create {}", cluster)).print()
+
+
+def _confirm(consequence: str, cluster: str) -> None:
+    if not at_terminal():
+        raise UsageError(f"confirmation is required, because {consequence}", remedy="repeat the command with --yes")
+    require_name(
+        cluster, f"{consequence[0].upper()}{consequence[1:]}. Type {cluster} to continue", "nothing was changed"
+    )
 
 
 def _found(wanted: Document, listed: list[Document]) -> Document:

@@ -25,7 +25,7 @@ from shardlift.cli.display.activities import post_watched
 from shardlift.cli.display.check import check_sheet
 from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.operations import pull_for
-from shardlift.cli.display.output import AsJson, print_json, stdout
+from shardlift.cli.display.output import AsJson, print_json, print_warnings, stdout
 from shardlift.cli.options.common import ByHand, ClusterRef, Downtime, Gate, HostCommand, Verbose, Window, policy_body
 from shardlift.cli.options.completion import cluster_names
 from shardlift.cli.options.login import (
@@ -254,6 +254,7 @@ def upgrade(
         raise typer.Exit(upgrade_by_path(session, cluster, body, path, yes=yes, watch=watch, as_json=as_json))
     pull_for(client, cluster, to)
     task = post_watched(client, cluster, "upgrade", body=_single_hop(body))
+    print_warnings(task, cluster)
     raise typer.Exit(begin_or_watch(session, task, watch=watch, as_json=as_json))
 
 

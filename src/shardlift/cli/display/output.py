@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 from rich.console import Console
@@ -14,6 +14,7 @@ from rich.text import Text
 from shardlift.cli.display.findings import add_findings
 from shardlift.cli.display.layout import PIPE_WIDTH, Sheet
 from shardlift.errors import RefusedError, ShardliftError
+from shardlift.text.readable import counted
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -34,6 +35,13 @@ def _console(*, for_errors: bool) -> Console:
     if not console.is_terminal:
         console.width = PIPE_WIDTH
     return console
+
+
+def print_warnings(started: Mapping[str, Any], cluster: str) -> None:
+    """Print the warnings with which a task or a group has started. An older server sends none."""
+    if findings := started.get("findings"):
+        sheet = Sheet(stderr()).text(f"Starting with {counted(len(findings), 'warning')}:")
+        add_findings(sheet, findings, cluster=cluster).print()
 
 
 def print_json(document: Mapping[str, object]) -> None:

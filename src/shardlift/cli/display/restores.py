@@ -7,12 +7,13 @@ from contextlib import nullcontext
 from dataclasses import fields
 
 from shardlift.cli.connection.client import Client, Document
+from shardlift.cli.display.findings import add_remedy
 from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.output import stdout
 from shardlift.cli.display.screen import Screen, bar, can_redraw, log, row, spinner
 from shardlift.errors import NotFoundError
-from shardlift.model.restore import IndexRestore
-from shardlift.summary.of_restore import RestoreWords, of_restore
+from shardlift.model.restore import NO_INDICES, IndexRestore
+from shardlift.summary.of_restore import RestoreWords, object_names, of_restore, restore_notes
 from shardlift.text.printed import command, named
 from shardlift.text.readable import counted, duration, size, some
 
@@ -60,22 +61,59 @@ def _indices(restore: Document) -> list[IndexRestore]:
 
 
 def print_outcome(begun: Document, words: RestoreWords | None) -> None:
-    """Print the answer of `snapshot restore`. `words`: None if nobody has waited."""
-    sheet, cluster, names = Sheet(stdout()), begun["cluster"], [*begun["indices"].values()]
-    what = f"{counted(len(names), 'index', 'indices')} from the snapshot {named(begun['snapshot'])}"
-    sheet.headline(*(("running", f"{cluster} restores {what}.") if words is None else (words.state, words.sentence)))
-    facts = {"Indices": some([*map(named, names)])}
-    if begun["total_bytes"] is not None:
-        facts["Size"] = f"{size(begun['total_bytes'])}, without replicas"
-    facts["Aliases"] = "as in the snapshot" if begun["aliases"] else "none, so that no client sees a document twice"
-    if begun["left_out"]:
-        facts["Left out"] = f"{some([*map(named, begun['left_out'])])} (system indices)"
-    sheet.fields(facts, indent=2)
+    """Print the result of `snapshot restore`. `words`: None with --no-wait. An older server sends fewer fields."""
+    sheet, cluster = Sheet(stdout()), begun["cluster"]
+    sheet.headline(*_headline(begun, words)).fields(_facts(begun), indent=2)
     if words is None:
-        sheet.text("See how it stands:").command(command("shardlift snapshot list {}", cluster))
+        sheet.text("Check the progress:").command(command("shardlift snapshot list {}", cluster))
+    elif words.advice and begun.get("replaced") and begun["safety_snapshot"]:
+        undo = ("shardlift snapshot restore {} {} --replace", cluster, begun["safety_snapshot"])
+        sheet.text(f"{words.cause} Restore a different snapshot, or return to the previous data:").command(
+            command(*undo)
+        )
     elif words.advice:
         sheet.text(words.advice).command(command("shardlift status {}", cluster))
+    for problem, remedy in restore_notes(begun):
+        sheet.blank().headline("warn", problem)
+        add_remedy(sheet, remedy, indent=2)
+    if begun.get("not_needed"):
+        sheet.blank().text(
+            f"Not restored, because these indices do not need them: {object_names(begun['not_needed'])}."
+        )
+        everything = ("shardlift snapshot restore {} {} --indices {}", cluster, begun["snapshot"], NO_INDICES)
+        sheet.text("To restore them too:").command(command(*everything))
     sheet.print()
+
+
+def _headline(begun: Document, words: RestoreWords | None) -> tuple[str, str]:
+    cluster, snapshot, names = begun["cluster"], named(begun["snapshot"]), begun["indices"]
+    if words is None:
+        return "running", f"{cluster} restores {counted(len(names), 'index', 'indices')} from the snapshot {snapshot}."
+    sentence = words.sentence if names else f"Restored no indices of the snapshot {snapshot}, as requested."
+    if words.state == "ok" and (missing := begun.get("missing")):
+        return "warn", f"{sentence} Action required: {counted(len(missing), 'problem')} below."
+    return words.state, sentence
+
+
+def _facts(begun: Document) -> dict[str, object]:
+    indices, size_bytes, left_out = begun["indices"], begun["total_bytes"], begun["left_out"]
+    renamed = any(old != new for old, new in indices.items())
+    aliases = "none, because the indices are renamed" if renamed else "" if begun.get("replaced") else "not restored"
+    replaced = [
+        *map(named, begun.get("replaced", ())),
+        *["the global state"] * begun.get("global_state", False),
+        *(f"the feature state {named(one)}" for one in begun.get("feature_states", ())),
+    ]
+    return {
+        "Indices": some([*map(named, indices.values())]),
+        "Size": "" if size_bytes is None or not indices else f"{size(size_bytes)}, without replicas",
+        "Aliases": ("as in the snapshot" if begun["aliases"] else aliases) if indices else "",
+        "Created": object_names(begun.get("created", ())),
+        "Replaced": some(replaced),
+        "Safety snapshot": begun.get("safety_snapshot")
+        or ("none, because there was no data to save" if replaced else ""),
+        "Left out": f"{some([*map(named, left_out)])} (system indices)" if left_out else "",
+    }
 
 
 def print_standings(cluster: str, restores: list[Document]) -> None:

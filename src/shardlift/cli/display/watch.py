@@ -15,7 +15,7 @@ from shardlift.cli.display.interruption import what_is_left, working
 from shardlift.cli.display.keys import listening
 from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.naming import by_name
-from shardlift.cli.display.output import print_json, say, stderr, stdout
+from shardlift.cli.display.output import print_json, print_warnings, say, stderr, stdout
 from shardlift.cli.display.questions import at_terminal
 from shardlift.cli.display.screen import Screen, bar, can_redraw, log
 from shardlift.cli.display.summary import add_next_steps, add_way_back
@@ -89,6 +89,7 @@ class _Watcher:
     ) -> None:
         self._client, self._followed = session.client(), followed
         self._may_ask = may_ask and at_terminal()
+        self._warned: set[str] = set()
         self._view = TaskView(followed, hop)
         self._screen = Screen(self._view.draw) if can_redraw() and followed.runs else None
         logs = (session.verbose or not can_redraw()) and (followed.runs or since is not None)
@@ -96,8 +97,7 @@ class _Watcher:
 
     def follow(self) -> None:
         followed = self._followed
-        for warning in followed.task.get("warnings", ()):
-            say(f"warning: {warning}")
+        self._show_warnings()
         if self._log:
             self._log.begin()
         with self._screen or nullcontext():
@@ -119,6 +119,13 @@ class _Watcher:
             self._log.show()
         else:
             followed.take_changes()
+        self._show_warnings()
+
+    def _show_warnings(self) -> None:
+        for warning in self._followed.task.get("warnings", ()):
+            if warning not in self._warned:
+                self._warned.add(warning)
+                say(f"warning: {warning}")
 
     def _ask(self) -> None:
         """Ask until the wait for the approval ends, by a key here or by somebody else."""
@@ -214,6 +221,8 @@ def _follow_hops(session: Session, path: Document, *, may_ask: bool, is_new: boo
         shown += 1
         followed = Followed(client.get("tasks", path["hops"][shown - 1]["task_id"], summary=True))
         hop = f"hop {shown} of {path['hops_total']}" if path["hops_total"] > 1 else ""
+        if shown > known:
+            print_warnings(followed.task, followed.told.get("cluster_name", ""))
         last = _follow(session, followed, 0 if shown > known else None, may_ask=may_ask, hop=hop)
         _print_end(last, hop, path_goes_on=shown < path["hops_total"])
         path = client.get("clusters", path["cluster_id"], "route")

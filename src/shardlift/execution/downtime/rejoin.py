@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 
 from shardlift.engine.state_recovery import GATEWAY_REMEDY, NOT_RECOVERED
 from shardlift.errors import EngineError
@@ -11,7 +11,7 @@ from shardlift.execution.context import Outcome, StepContext, StepFailedError, S
 from shardlift.execution.downtime.state import UNREPAIRED, Downtime
 from shardlift.execution.nodes.ended_process import engine_ended
 from shardlift.execution.nodes.joining import JOIN_PAUSE_S
-from shardlift.execution.nodes.missing_member import why_missing
+from shardlift.execution.nodes.missing_member import lost_its_data, require_not_stray, why_missing
 from shardlift.execution.steps.cluster_rejoin import require_as_planned, return_clients
 from shardlift.execution.steps.node_start import node_start
 from shardlift.hosts.at_once import on_each
@@ -57,9 +57,11 @@ class Rejoin:
             self._started.update(self._downtime.task.total)
         member = await self._all_joined(ctx)
         await require_as_planned(ctx, member)
+        if emptied := lost_its_data(ctx, member):
+            await ctx.report(emptied)
         await _wait_for_state_recovery(ctx)
         notes = await ctx.undo_log.restore(key=ALLOCATION_ENABLE)
-        status = await _primaries_started(ctx)
+        status = await _primaries_started(ctx, emptied)
         hook_answer = await return_clients(ctx)
         unrepaired = await self._repair(ctx) if ctx.node.name == self._downtime.task.total[-1] else ()
         notes += unrepaired
@@ -68,6 +70,7 @@ class Rejoin:
         return Outcome(
             f"The node is back as {member.engine} {member.version}; the cluster is {status}.{clients}{noted}",
             {"version": str(member.version), "ephemeral_id": member.ephemeral_id, "status": str(status)}
+            | emptied
             | ({"hook_said": hook_answer} if hook_answer else {})
             | ({UNREPAIRED: "; ".join(unrepaired)} if unrepaired else {}),
         )
@@ -84,6 +87,7 @@ class Rejoin:
             missing = tuple(node for node in self._downtime.nodes if node.name not in members)
             if not missing:
                 return members[ctx.node.name]
+            await require_not_stray(ctx.engine, missing)
             for node in () if ctx.policy.operated else missing:
                 if await ctx.hosts.process(node) is None:
                     what = f"the engine process of {node.name} ended before it joined the cluster"
@@ -112,7 +116,7 @@ async def _wait_for_state_recovery(ctx: StepContext) -> None:
     raise StepFailedError(f"{reason}, {timeout_s:.0f} s after all nodes joined", remedy=GATEWAY_REMEDY)
 
 
-async def _primaries_started(ctx: StepContext) -> Health:
+async def _primaries_started(ctx: StepContext, progress: Mapping[str, object]) -> Health:
     """Wait until the cluster is not red. Raises StepFailedError after `rejoin_timeout_s` in which no copy recovers."""
     why, moved_s = "the cluster did not answer", ctx.clock.elapsed_s()
     async for _ in ctx.rounds(math.inf, pause_last_s=JOIN_PAUSE_S):
@@ -127,7 +131,8 @@ async def _primaries_started(ctx: StepContext) -> Health:
             return health.status
         if (now := f"{health.active_shards} copies are started, {health.unassigned} unassigned") != why:
             why, moved_s = now, ctx.clock.elapsed_s()
-            await ctx.report({"waiting_for": f"all primaries to start: {why}", "shards_left": health.unassigned})
+            waits = {"waiting_for": f"all primaries to start: {why}", "shards_left": health.unassigned}
+            await ctx.report({**progress, **waits})
     raise StepFailedError(
         f"not all primaries have started, and none has for {ctx.settings.rejoin_timeout_s:.0f} s: {why}",
         remedy="GET _cluster/allocation/explain gives the reason; fix it, then retry",

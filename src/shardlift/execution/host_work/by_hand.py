@@ -18,10 +18,11 @@ from shardlift.execution.context import (
 )
 from shardlift.execution.host_work.by_others import ByOthers, arrival, has_stopped, is_gone, members_of
 from shardlift.execution.nodes.joining import JOIN_PAUSE_S, another_joins
-from shardlift.execution.nodes.missing_member import why_missing
+from shardlift.execution.nodes.missing_member import why_missing, why_stray
 from shardlift.execution.nodes.stop_check import rule_input_for_stop, why_not_stop
 from shardlift.execution.shards.late_copies import move_late_copies
 from shardlift.model import ALLOCATION_ENABLE, EXCLUDE_NAME, NodeSeen, Severity, SubStep, Wait, WaitKind, paused
+from shardlift.model.task import WITHOUT_DATA
 from shardlift.planning.advice.by_hand import (
     downtime_instruction,
     instruction,
@@ -77,6 +78,8 @@ class ByHand(ByOthers):
                         running = f"{member.engine}:{member.version}"
                         reason = f"you: {named(ctx.node.name)} came back as {running}, not as {ctx.image.reference}"
                         await _ask(ctx, f"{reason}: {todo}", todo, came_back_as=running)
+                elif member is None and (stray := await why_stray(ctx.engine, ctx.node)):
+                    await _ask(ctx, f"you: {stray}", "", problem=stray, **{WITHOUT_DATA: "true"})
                 elif gone := await _others_down(ctx, members):
                     state = "does not answer; if it has stopped," if members is None else "has stopped, too;"
                     await _ask_to_fix(ctx, f"{', '.join(map(named, gone))} {state} start it again at once")

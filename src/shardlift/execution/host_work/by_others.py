@@ -40,7 +40,8 @@ async def is_gone(ctx: StepContext, members: Mapping[str, NodeSeen] | None) -> b
     """Whether the node has stopped. In a downtime, no cluster is left to say so. Its arrival proves it later."""
     if members is not None:
         return has_stopped(ctx, members.get(ctx.node.name))
-    return ctx.policy.downtime and not await ctx.engine.answers(ctx.node.name)
+    name = ctx.node.name
+    return ctx.policy.downtime and (not await ctx.engine.answers(name) or await ctx.engine.is_stray(name))
 
 
 async def arrival(ctx: StepContext, member: NodeSeen | None) -> Outcome | None:

@@ -11,6 +11,7 @@ from shardlift.errors import EngineError, SameNameError
 from shardlift.execution.context import Outcome, StepContext, StepFailedError
 from shardlift.execution.host_work.by_others import ByOthers, arrival, is_gone, members_of
 from shardlift.execution.nodes.joining import JOIN_PAUSE_S, another_joins
+from shardlift.execution.nodes.missing_member import require_not_stray
 from shardlift.model import NodeSeen
 from shardlift.planning.rejection import cannot_bootstrap
 from shardlift.system.program import run_program, said
@@ -78,6 +79,7 @@ class ByProgram(ByOthers):
             member = (members or {}).get(ctx.node.name)
             if back := await arrival(ctx, member):
                 return Outcome(back.desc, evidence)
+            await require_not_stray(ctx.engine, [] if member else [ctx.node])
             await another_joins(ctx, members)
         state = "did not come back" if member is None else f"came back as {member.engine} {member.version}"
         raise StepFailedError(

@@ -1,11 +1,13 @@
-"""Finds out why a node that runs is not in the cluster under its name."""
+"""Finds out why a node that runs is not in the cluster under its name, and whether it has lost its data."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
 from shardlift.engine.protocol import Engine
-from shardlift.model import Node, NodeSeen
+from shardlift.execution.context import StepContext, StepFailedError
+from shardlift.model import Node, NodeSeen, SubStep
+from shardlift.model.task import WITHOUT_DATA
 from shardlift.text.printed import named
 
 
@@ -17,9 +19,29 @@ async def why_missing(engine: Engine, node: Node, nodes: Iterable[Node], members
     renamed = next((name for name, one in members.items() if one.address == address and name not in known), None)
     if renamed is not None:
         return f"{named(renamed)} has joined from the address of {own}: set node.name to {own} there, and restart it"
-    if await engine.is_stray(node.name):
-        return (
-            f"{own} answers, but belongs to another cluster: stop it, compare its configuration and data folder "
-            "with those of the other nodes, and start it again"
-        )
-    return None
+    return await why_stray(engine, node)
+
+
+async def why_stray(engine: Engine, node: Node) -> str | None:
+    """Return what to do if the node responds, but with the UUID of a different cluster."""
+    if not await engine.is_stray(node.name):
+        return None
+    return (
+        f"{named(node.name)} answers, but belongs to another cluster: it started without its data. Stop it now, "
+        "because whatever clients write there will be lost. Check path.data, its volume and the discovery settings, "
+        "then start it again"
+    )
+
+
+async def require_not_stray(engine: Engine, nodes: Iterable[Node]) -> None:
+    """Raise StepFailedError if one of these nodes has formed a new cluster. It would never join."""
+    for node in nodes:
+        if problem := await why_stray(engine, node):
+            raise StepFailedError(problem, remedy="retry once the node is back with its data")
+
+
+def lost_its_data(ctx: StepContext, member: NodeSeen) -> dict[str, object]:
+    """Return the evidence that a node has rejoined with an empty data path although it was to keep it, or nothing."""
+    before = ctx.evidence_of(SubStep.SAFETY_CHECK).get("node_id")
+    keeps_data = not (ctx.plan.fresh_data or ctx.plan.host or ctx.rejects)
+    return {WITHOUT_DATA: True} if keeps_data and before not in {None, member.id} else {}

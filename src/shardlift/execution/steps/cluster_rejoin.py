@@ -17,7 +17,7 @@ from shardlift.execution.context import (
 )
 from shardlift.execution.nodes.ended_process import engine_ended
 from shardlift.execution.nodes.joining import JOIN_PAUSE_S, another_joins
-from shardlift.execution.nodes.missing_member import why_missing
+from shardlift.execution.nodes.missing_member import lost_its_data, require_not_stray, why_missing
 from shardlift.execution.shards.missing_copies import Unassigned, canary_copies
 from shardlift.execution.undo_log import VOTING
 from shardlift.hosts.protocol import Provisioner
@@ -54,11 +54,12 @@ async def cluster_rejoin(ctx: StepContext) -> Outcome:
     old process has the old ephemeral id. May run twice: it only waits, and reverts what the undo log still has.
     """
     member = await _joined(ctx)
+    if waited := lost_its_data(ctx, member):
+        await ctx.report(waited)
     notes = list(await ctx.undo_log.restore(key=ALLOCATION_ENABLE))
     await ctx.undo_log.restore(kind=VOTING)
-    waited: dict[str, object] = {}
     if ctx.plan.canary:
-        await _approved(ctx, member)
+        await _approved(ctx, member, waited)
         waited[APPROVED_AT] = ctx.clock.now().isoformat()  # the time before it says nothing about later nodes
         await ctx.report(waited)
     # Shards can only recover on the node without its exclusion: by id, or for a canary by name.
@@ -82,7 +83,7 @@ async def cluster_rejoin(ctx: StepContext) -> Outcome:
     )
 
 
-async def _approved(ctx: StepContext, member: NodeSeen) -> None:
+async def _approved(ctx: StepContext, member: NodeSeen, progress: Mapping[str, object]) -> None:
     """Wait until someone approves the canary, or aborts the task. Raises RejectedError.
 
     This wait has no limit. The cluster misses only replicas that no other node takes, and the wait names them. If
@@ -116,7 +117,7 @@ async def _approved(ctx: StepContext, member: NodeSeen) -> None:
             )
             # A spare node and a repaired one run the new version, too.
             evidence |= {} if ctx.restarts or ctx.plan.spare or ctx.upgraded_batches else {CAN_RETURN: True}
-            await ctx.report(Wait(WaitKind.APPROVAL, reason, evidence).as_progress())
+            await ctx.report({**progress, **Wait(WaitKind.APPROVAL, reason, evidence).as_progress()})
             reported = reason
 
 
@@ -135,7 +136,10 @@ async def _joined(ctx: StepContext) -> NodeSeen:
         seen = members.get(ctx.node.name)
         if seen is not None and seen.ephemeral_id != old:
             break
-        if not await another_joins(ctx, members) and await ctx.hosts.process(ctx.node) is None:
+        if await another_joins(ctx, members):
+            continue
+        await require_not_stray(ctx.engine, [ctx.node])
+        if await ctx.hosts.process(ctx.node) is None:
             what = "the engine process ended before it joined the cluster"
             remedy = "fix the cause that the log names, start the node, then retry"
             raise await engine_ended(ctx, ctx.node, what, remedy=remedy)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from shardlift.model import ALLOCATION_ENABLE, EXCLUDE_ID, EXCLUDE_NAME, REBALANCE, RECOVERIES, NodePlan, Plan
 from shardlift.planning.advice.by_hand import before_downtime, instruction, new_source, upgrade_commands
 from shardlift.planning.advice.changes import each_change
+from shardlift.planning.rules.archived_settings import dropped_settings, remove_all_archived
 from shardlift.planning.rules.rule_input import RuleInput, put_settings
 from shardlift.text.printed import named, request
 
@@ -55,7 +56,18 @@ def recoveries_at_once(plan: Plan) -> int | None:
 
 def runbook(rule_input: RuleInput, plan: Plan) -> tuple[Action, ...]:
     """Return the actions of a plan without spare nodes and changes of zones."""
-    return tuple(_actions(rule_input, plan))
+    actions = _actions(rule_input, plan)
+    return tuple(_with_archived_removed(actions) if dropped_settings(rule_input) else actions)
+
+
+def _with_archived_removed(actions: Iterable[Action]) -> Iterator[Action]:
+    """Any settings update can archive the settings that the target has dropped, and the next one would then fail."""
+    remove = remove_all_archived()
+    for action in actions:
+        if action.command.startswith("PUT _cluster/settings"):
+            yield Action(action.node, "cluster", remove)
+        yield action
+    yield Action("", "cluster", remove)
 
 
 def _actions(rule_input: RuleInput, plan: Plan) -> Iterator[Action]:

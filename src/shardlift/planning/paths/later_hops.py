@@ -4,20 +4,23 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from shardlift.model import Cluster, Image, NodeSeen, Observation, PlannedHop
+from shardlift.model import Cluster, ClusterSettings, Image, IndexSeen, NodeSeen, Observation, PlannedHop
+from shardlift.planning.paths.reindexing import survives_rebuild
+from shardlift.planning.rules.archived_settings import dropped_settings
 from shardlift.planning.rules.rule_input import RuleInput
 
 
 def foreseen(rule_input: RuleInput, planned: tuple[PlannedHop, ...], source: Image) -> RuleInput:
     """Return the rule input for the last hop in `planned`, as if all earlier hops were done.
 
-    All nodes then run `source`, and the indices that an earlier hop must rebuild are rebuilt. All else is as today. The
-    caller replaces the image and what is known of it.
+    All nodes then run `source`, old indices are rebuilt, and the cluster settings that `source` has dropped are gone. A
+    full-cluster restart has also cleared the transient ones. All else is as today. The caller replaces the image and
+    what is known of it.
     """
     last = planned[-1]
     return replace(
         rule_input,
-        seen=_later(rule_input.seen, planned),
+        seen=replace(_later(rule_input.seen, planned), settings=_later_settings(rule_input, source)),
         cluster=_on(rule_input.cluster, source),
         image=last.image,
     )
@@ -30,15 +33,24 @@ def _later(seen: Observation, planned: tuple[PlannedHop, ...]) -> Observation:
         return replace(node, engine=last.engine, version=last.version)
 
     made = {name: (hop.engine, hop.version) for hop in planned for name in hop.rebuild}
-    indices = tuple(
-        index
-        if index.name not in made
-        else replace(index, created_by=made[index.name][0], created_on=made[index.name][1])
-        for index in seen.indices
-    )
+
+    def rebuilt(index: IndexSeen) -> IndexSeen:
+        settings = {key: value for key, value in index.settings.items() if survives_rebuild(key)}
+        return replace(index, created_by=made[index.name][0], created_on=made[index.name][1], settings=settings)
+
+    indices = tuple(rebuilt(index) if index.name in made else index for index in seen.indices)
     # The engine's own check is about its next major version only. Each hop asks it again when it begins.
     readiness = None if seen.readiness is None else replace(seen.readiness, deprecations=())
     return replace(seen, nodes=tuple(member(node) for node in seen.nodes), indices=indices, readiness=readiness)
+
+
+def _later_settings(rule_input: RuleInput, source: Image) -> ClusterSettings:
+    settings, dropped = rule_input.seen.settings, dropped_settings(replace(rule_input, image=source))
+    persistent, transient = (
+        {key: value for key, value in layer.items() if key not in dropped}
+        for layer in (settings.persistent, {} if rule_input.downtime else settings.transient)
+    )
+    return replace(settings, persistent=persistent, transient=transient)
 
 
 def _on(cluster: Cluster, image: Image) -> Cluster:

@@ -94,11 +94,14 @@ def new_name(index: str, version: Version) -> str:
     return f"{dot}rebuilt-{version.major}-{name}"
 
 
+def survives_rebuild(key: str) -> bool:
+    """Return whether a rebuilt index gets this setting from the original."""
+    return not _NOT_COPIED.fullmatch(key)
+
+
 def new_body(old: IndexBody, new: str) -> IndexBody:
     """Return the index to create. Its aliases and `late_settings` come once it has all documents."""
-    settings = {
-        key: value for key, value in old.settings.items() if not _NOT_COPIED.fullmatch(key) and key not in _LATE
-    }
+    settings = {key: value for key, value in old.settings.items() if survives_rebuild(key) and key not in _LATE}
     mark = {"rebuilds": old.name, "uuid": old.settings.get("index.uuid"), "blocked": old.blocked}
     meta = {**old.mappings.get("_meta", {}), "shardlift": mark}
     return IndexBody(new, settings, {**old.mappings, "_meta": meta})

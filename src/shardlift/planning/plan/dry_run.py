@@ -31,7 +31,7 @@ from shardlift.planning.plan.planner import draft_plan, plan_upgrade
 from shardlift.planning.plan.spare_nodes import spare_nodes
 from shardlift.planning.rules.availability import single_copies
 from shardlift.planning.rules.downtime import with_downtime_offer
-from shardlift.planning.rules.lists import ALONE
+from shardlift.planning.rules.lists import check_single_node
 from shardlift.planning.rules.placement import unfitting
 from shardlift.planning.rules.returning import copies_can_return, unassignable_copies
 from shardlift.planning.rules.rule_input import RuleInput
@@ -54,7 +54,7 @@ def plan_and_forecast(rule_input: RuleInput) -> tuple[Plan | None, Forecast | No
 def _planned(rule_input: RuleInput) -> tuple[Plan | None, Forecast | None, tuple[Finding, ...]]:
     plan, findings = plan_upgrade(rule_input)
     if len(rule_input.cluster.nodes) == 1 and any(finding.rule == "data_nodes_minimum" for finding in findings):
-        return None, None, tuple(finding for finding in findings if finding.rule in ALONE)
+        return None, None, check_single_node(rule_input)
     draft = plan or draft_plan(rule_input)
     if not draft.batches or not rule_input.waiting:
         return plan, None, findings

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from shardlift.model import Finding, Health, NodeSeen, Observation, ShardCopy
+from shardlift.model import ALLOCATION_ENABLE, Finding, Health, NodeSeen, Observation, ShardCopy
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.changes import keep_replicas
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
@@ -56,11 +56,15 @@ def cluster_healthy(rule_input: RuleInput) -> Iterator[Finding]:
         shown = [f"{c.index}[{c.shard}] {c.unassigned_reason or ''}".strip() for c in unexplained]
         one = unexplained[0]
         copy = {"index": one.index, "shard": one.shard, "primary": one.primary}
+        explain = f"{request('GET _cluster/allocation/explain', body=copy)} says why; fix that"
+        enable = rule_input.seen.settings.effective(ALLOCATION_ENABLE) or "all"
+        restricted = rule_input.node is None and enable.lower() != "all"
         yield blocks(
             reason=f"{len(unexplained)} shard copies are unassigned, and mixed node versions are not the reason",
             evidence=some(shown),
-            remedy=f"{request('GET _cluster/allocation/explain', body=copy)} says why; fix that"
-            + _surplus_replicas(rule_input.seen, one.index),
+            remedy=f"{ALLOCATION_ENABLE} is {enable}: enable shard allocation first, and wait for the replicas"
+            if restricted
+            else explain + _surplus_replicas(rule_input.seen, one.index),
         )
 
 

@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass, replace
 
 from shardlift.model import (
     WATERMARK_LOW,
+    ClusterSettings,
     CopyState,
+    EngineKind,
     Finding,
     NodeSeen,
     Observation,
     ShardCopy,
     Strategy,
+    Version,
     forced_setting,
     free_at_low,
     thresholds_enabled,
     watermark_low,
 )
+from shardlift.model.disk import free_at_flood_stage, free_at_high
 from shardlift.planning.allocation.limits import words
 from shardlift.planning.roles import expected_data
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
@@ -27,6 +31,9 @@ from shardlift.text.readable import counted, size
 # CSS asks for 20 % of the disk to stay free while one node's data sits on the others; also below the engines' own low
 # watermark of 85 %.
 _DISK_USED_MAX = 0.80
+# From these releases on, a single data node above the high watermark gets no new index. Elasticsearch applies the
+# watermarks to it, and OpenSearch sets cluster.blocks.create_index.
+_FIRST_ENFORCED_ALONE = {EngineKind.ELASTICSEARCH: Version(8, 0, 0), EngineKind.OPENSEARCH: Version(2, 6, 0)}
 
 
 @dataclass(slots=True)
@@ -162,10 +169,13 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
 
     Such a node takes no replicas, not even those that it had before its restart. After an evacuation the other nodes
     may be that full for a while. So before a stop they only warn, and the node itself blocks only if it keeps its data.
-    With `--downtime` the rule only warns, and exempts a single data node.
+    With `--downtime`, transient watermarks do not count, because they end with the stop. The rule then blocks if a
+    replica could not return, or if the node would be above the flood stage. On a single data node, it blocks above
+    the high watermark if the target starts to enforce that watermark there.
     """
     settings = rule_input.seen.settings
-    if not thresholds_enabled(settings) or (rule_input.downtime and len(expected_data(rule_input)) == 1):
+    settings = replace(settings, transient={}) if rule_input.downtime else settings
+    if not thresholds_enabled(settings):
         return
     for node in rule_input.seen.nodes:
         if not node.holds_data or node.only_caches:
@@ -174,9 +184,11 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
         needed = None if total is None else free_at_low(settings, total)
         if free is not None and needed is not None and free > needed:
             continue
+        if rule_input.downtime:
+            yield from _full_after_restart(rule_input, node, settings)
+            continue
         returns = rule_input.node is None or (rule_input.node.name == node.name and rule_input.strategy.keeps_data)
-        report = blocks if returns and not rule_input.downtime else warns
-        yield report(
+        yield (blocks if returns else warns)(
             node.name,
             reason="the node takes no replicas: its disk is above the low watermark"
             if free is not None and needed is not None
@@ -185,6 +197,39 @@ def disk_watermarks(rule_input: RuleInput) -> Iterator[Finding]:
             remedy=f"add a data node; or, if the disk is large enough, raise {WATERMARK_LOW} and the watermarks above "
             "it; or delete indices that nobody needs",
         )
+
+
+def _full_after_restart(rule_input: RuleInput, node: NodeSeen, settings: ClusterSettings) -> Iterator[Finding]:
+    """Yield what a full-cluster restart means for a node that is not known to be below the low watermark."""
+    seen, free, total = rule_input.seen, node.disk_available_bytes, node.disk_total_bytes
+    alone = len(expected_data(rule_input)) == 1
+
+    def is_above(watermark: Callable[[ClusterSettings, int], int | None], in_force: ClusterSettings = settings) -> bool:
+        needed = watermark(in_force, total) if total and thresholds_enabled(in_force) else None
+        return free is not None and needed is not None and free <= needed
+
+    replicated = any(sum(other.serving for other in seen.groups[copy.group]) > 1 for copy in seen.copies_on(node.name))
+    if is_above(free_at_flood_stage) and not is_above(free_at_flood_stage, seen.settings):
+        report, reason = blocks, "after the restart, the disk would be above the flood stage, which blocks all writes"
+    elif is_above(free_at_low) and replicated:
+        report, reason = blocks, "the disk is above the low watermark, so the node's replicas would not return"
+    elif alone:
+        target = rule_input.image
+        already = node.version >= _FIRST_ENFORCED_ALONE[node.engine] and is_above(free_at_high, seen.settings)
+        if already or target.version < _FIRST_ENFORCED_ALONE[target.engine] or not is_above(free_at_high):
+            return
+        report, reason = blocks, "the disk is above the high watermark, so after the restart no index can be created"
+    else:
+        report, reason = warns, "the node may take no replicas: its disk is above the low watermark, or unknown"
+    transient = any(key.startswith(WATERMARK_LOW.partition("watermark")[0]) for key in seen.settings.transient)
+    yield report(
+        node.name,
+        reason=reason,
+        evidence=f"{_room(free, total)}, {WATERMARK_LOW} is {watermark_low(settings)}"
+        + (" without the transient settings, which the restart clears" if transient else ""),
+        remedy="enlarge the disk; or, if it is large enough, raise the watermarks as persistent settings; or delete "
+        "indices that nobody needs",
+    )
 
 
 def _room(free: int | None, total: int | None) -> str:

@@ -13,6 +13,7 @@ from shardlift.planning.roles import expected_data, expected_masters
 from shardlift.planning.rules.leftovers import READ_ONLY
 from shardlift.planning.rules.rule_input import RuleInput, blocks, put_settings, warns
 from shardlift.planning.safety import can_roll
+from shardlift.releases.removed_settings import removed_in
 from shardlift.text.printed import command
 from shardlift.text.readable import counted, some
 
@@ -119,9 +120,7 @@ def cluster_can_form(rule_input: RuleInput) -> Iterator[Finding]:
     ready, masters = rule_input.seen.readiness, expected_masters(rule_input)
     have = {"nodes": len(masters | expected_data(rule_input)), "data_nodes": len(expected_data(rule_input))}
     have["master_nodes"] = len(masters)
-    for host in () if ready is None else ready.hosts:
-        if host.node not in masters:
-            continue
+    for host in (_as_upgraded(one, rule_input) for one in (ready.hosts if ready else ()) if one.node in masters):
         if never := _too_high(host, "gateway.recover_after_", have):
             yield blocks(
                 host.node,
@@ -139,6 +138,15 @@ def cluster_can_form(rule_input: RuleInput) -> Iterator[Finding]:
                 evidence=waits if isinstance(waits, str) else f"{_RECOVER_AFTER_TIME} is {time}",
                 remedy="remove this line from the node's configuration file, or expect a longer downtime",
             )
+
+
+def _as_upgraded(host: HostSeen, rule_input: RuleInput) -> HostSeen:
+    """Return the host without the settings that the target rejects, unless a rollback could bring them back."""
+    if rule_input.keeps:
+        return host
+    target = rule_input.image
+    kept = {key: value for key, value in host.settings.items() if not removed_in(key, target.engine, target.version)}
+    return replace(host, settings=kept)
 
 
 def _too_high(host: HostSeen, prefix: str, have: dict[str, int]) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
-from shardlift.model import EngineKind, Finding, HostReport, Image, IndexSeen, Rehearsal, Version
+from shardlift.model import EngineKind, Finding, HostReport, Image, IndexSeen, PluginSeen, Rehearsal, Version
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.changes import delete_index
 from shardlift.planning.advice.system_indices import disposable, is_system, rebuild_by_engine
@@ -13,6 +13,7 @@ from shardlift.planning.paths.versions import cannot_open, hop_allowed, opens_re
 from shardlift.planning.rules.next_start import host_quiet
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.releases.built_in import is_built_in
+from shardlift.releases.dates import releases
 from shardlift.text.printed import command, request
 from shardlift.text.readable import release_name, some
 
@@ -70,7 +71,7 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
     """One rolling upgrade leads from each running version to the target.
 
     The master would refuse the node only after its old engine has stopped. `shardlift docs paths#allowed-hops` lists
-    the hops, and what to do if there is none.
+    the hops, and what to do if there is none. The rule warns if neither Shardlift nor a host knows the target release.
     """
     seen = {(node.engine, node.version) for node in rule_input.seen.nodes}
     for engine, version in sorted(seen):
@@ -87,6 +88,7 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
                 "or choose another target (`shardlift image list`)",
             )
 
+    yield from _unknown_release(rule_input)
     candidates = [node.name for node in rule_input.seen.nodes if node.unfinished]
     if candidates:
         yield blocks(
@@ -104,6 +106,20 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
             evidence=f"OpenSearch cannot read the licence in the cluster state; nodes with X-Pack: {some(licensed)}",
             remedy="create a new OpenSearch cluster, and restore a snapshot there, or reindex from the old one",
         )
+
+
+def _unknown_release(rule_input: RuleInput) -> Iterator[Finding]:
+    """A mistyped version would otherwise be noticed only after the first node has stopped."""
+    image, known = rule_input.image, releases(rule_input.image.engine)
+    offered = any(str(image.version) in host.offered for host in rule_input.hosts.values())
+    if image.sha256 or image.version in known or offered or not rule_input.waiting:
+        return
+    nearest = max((one for one in known if one < image.version), default=min(known))
+    yield warns(
+        reason=f"Shardlift does not know the release {release_name(image.reference)}",
+        evidence=f"the closest known release is {nearest}, and the latest is {max(known)}",
+        remedy="check the version for a typo; if the release is newer than Shardlift, read its breaking changes",
+    )
 
 
 def _way_back(rule_input: RuleInput) -> str:
@@ -211,8 +227,7 @@ def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
     for name, host in rule_input.hosts.items():
         if name in nodes:
             yield from _package_obtainable(name, host, rule_input.image)
-            if host.installed.package == rule_input.image.engine:
-                yield from _plugins_obtainable(name, host, rule_input.image)
+            yield from _plugins_obtainable(name, host, rule_input.image)
             yield from host_quiet(name, host, rule_input)
             if host.package_lock:
                 yield warns(
@@ -233,7 +248,8 @@ def target_starts(rule_input: RuleInput) -> Iterator[Finding]:
     waiting = {node.name for node in rule_input.to_stop}
     nodes: defaultdict[tuple[str, str], list[str]] = defaultdict(list)  # those with the same answer, by the answer
     for name, host in rule_input.hosts.items():
-        if host.rehearsal is not None and name in waiting:
+        # Without its plugins, the rehearsal cannot succeed. `hosts_ready` reports them.
+        if host.rehearsal is not None and name in waiting and not _missing_plugins(host, rule_input.image):
             for answer in _answers(host.rehearsal, host.installed.version):
                 nodes[answer].append(name)
     image = rule_input.image.reference
@@ -333,15 +349,18 @@ def _unobtainable(name: str, host: HostReport, image: Image) -> Finding:
 
 def _plugins_obtainable(name: str, host: HostReport, image: Image) -> Iterator[Finding]:
     """Yield the plugins that come neither with the package nor from Shardlift. Each release needs its own."""
-    missing = [
-        plugin
-        for plugin in host.extra_plugins
-        if not is_built_in(plugin.name, image) and (str(image.version), plugin.name) not in host.sendable
-    ]
-    if missing:
+    if missing := _missing_plugins(host, image):
         yield blocks(
             name,
             reason="the node has plugins that do not come with its package, and each release needs its own",
             evidence=", ".join(f"{plugin.name} {plugin.version}" for plugin in missing),
             remedy=f"download the .zip file of each for {image.version}, then `shardlift image add FILE`",
         )
+
+
+def _missing_plugins(host: HostReport, image: Image) -> list[PluginSeen]:
+    return [
+        plugin
+        for plugin in (host.extra_plugins if host.installed.package == image.engine else ())
+        if not is_built_in(plugin.name, image) and (str(image.version), plugin.name) not in host.sendable
+    ]

@@ -11,7 +11,6 @@ from shardlift.planning.advice.changes import change_settings, lift_settings
 from shardlift.planning.allocation.filters import matches
 from shardlift.planning.allocation.limits import words
 from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, put_settings, warns
-from shardlift.releases.removed_settings import removed_in
 from shardlift.text.printed import request
 from shardlift.text.readable import some
 
@@ -145,47 +144,6 @@ def cluster_writable(rule_input: RuleInput) -> Iterator[Finding]:
             evidence=f"{_STORE_MODE} is mixed",
             remedy=f"finish the move, then {change_settings(settings, {_STORE_MODE: 'strict'})}",
         )
-
-
-def no_archived_settings(rule_input: RuleInput) -> Iterator[Finding]:
-    """No cluster setting begins with `archived.`.
-
-    With one, the engine refuses every change of settings, including Shardlift's. The first master of a new major
-    version archives unknown settings, so the rule warns about those in advance. Note the values before you remove them.
-    """
-    settings = rule_input.seen.settings
-    archived = settings.archived
-    if archived:
-        yield blocks(
-            reason="the cluster has archived settings, and refuses every change of settings until you remove them",
-            evidence=some([f"{key}={settings.effective(key)}" for key in archived]),
-            remedy=archived_removal(settings),
-        )
-    target = rule_input.image
-    doomed = sorted(
-        key for key in {*settings.persistent, *settings.transient} if removed_in(key, target.engine, target.version)
-    )
-    if doomed:
-        yield warns(
-            reason="the target does not know these settings: once a new node is master, the cluster refuses every "
-            "change of settings until you remove them",
-            evidence=some([f"{key}={settings.effective(key)}{_later(rule_input, key)}" for key in doomed]),
-            remedy=f"before the upgrade, {removal(settings, doomed)}",
-        )
-
-
-def _later(rule_input: RuleInput, key: str) -> str:
-    removed = removed_in(key, rule_input.image.engine, rule_input.image.version)
-    return "" if removed is None or removed.new is None else f" (after the upgrade, set it as {removed.renamed(key)})"
-
-
-def archived_removal(settings: ClusterSettings) -> str:
-    """Return the request that removes the archived settings."""
-    layers = [
-        name for name in ("persistent", "transient") if not settings.layer(name).keys().isdisjoint(settings.archived)
-    ]
-    body = {name: {"archived.*": None} for name in layers}
-    return f"note their values (GET _cluster/settings), then {request('PUT _cluster/settings', body=body)}"
 
 
 def removal(settings: ClusterSettings, keys: Iterable[str]) -> str:

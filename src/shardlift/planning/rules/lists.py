@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 
-from shardlift.model import Finding, Node, TaskKind
+from shardlift.model import Finding, Node, Strategy, TaskKind
 from shardlift.planning.rules import (
+    archived_settings,
     availability,
     backups,
     cluster_state,
@@ -22,6 +23,7 @@ from shardlift.planning.rules import (
     readiness,
     removed_settings,
     returning,
+    write_clients,
     zones,
 )
 from shardlift.planning.rules.rule_input import RuleInput
@@ -35,6 +37,7 @@ _READINESS: tuple[Rule, ...] = (
     removed_settings.no_removed_settings,
     readiness.security_documents_current,
     readiness.clients_supported,
+    write_clients.write_clients_supported,
     readiness.own_java_fits,
     readiness.jvm_options_fit,
     readiness.others_in_order,
@@ -84,7 +87,7 @@ PLAN_RULES: tuple[Rule, ...] = (
     disks.empty_disk_room,
     disks.dead_node_is_down,
     disks.disk_watermarks,
-    leftovers.no_archived_settings,
+    archived_settings.no_archived_settings,
     leftovers.cluster_writable,
     leftovers.voting_exclusions_clean,
     leftovers.bootstrap_over,
@@ -139,33 +142,15 @@ _ROLLING_ONLY = frozenset(
         order.last_old_master,
         order.no_shared_shards,
         order.tier_stays,
-        returning.copies_can_return,
         placement.copies_fit,
         placement.closed_indices_replicated,
         placement.zones_present,
-        placement.shard_limit_room,
         placement.dangling_indices,
         zones.zone_ceiling,
         disks.disk_room,
         disks.empty_disk_room,
         disks.dead_node_is_down,
     }
-)
-# What the refusal of a rolling upgrade of one node names: the rest would only repeat that the node is alone.
-ALONE = frozenset(
-    rule.__name__
-    for rule in (
-        *_UPGRADES_ONLY,
-        kept_files.upgrade_finalized,
-        availability.data_nodes_minimum,
-        hosts.index_compatible,
-        hosts.java_available,
-        hosts.plugins_available,
-        next_start.node_can_start,
-        readiness.certificates_valid,
-        backups.indices_backed_up,
-        leftovers.no_archived_settings,
-    )
 )
 # CSS wants three data nodes where all of them are emptied one after the other; a node alone asks where its copies go.
 _THREE_NODES = frozenset({TaskKind.UPGRADING, TaskKind.AZ_MIGRATION})
@@ -197,7 +182,7 @@ NODE_RULES: tuple[Rule, ...] = (
     placement.closed_indices_replicated,
     disks.disk_room,
     disks.disk_watermarks,
-    leftovers.no_archived_settings,
+    archived_settings.no_archived_settings,
     leftovers.voting_exclusions_clean,
     cluster_state.no_running_snapshot,
     cluster_state.no_running_work,
@@ -211,6 +196,21 @@ def check_plan(rule_input: RuleInput) -> tuple[Finding, ...]:
     return _ask(PLAN_RULES, rule_input)
 
 
+def check_single_node(rule_input: RuleInput) -> tuple[Finding, ...]:
+    """Return the findings for a rolling upgrade of one node: that it needs --downtime, and what would block that too.
+
+    The rules about availability would only repeat that the node is alone.
+    """
+    rules = tuple(rule for rule in PLAN_RULES if rule not in _DOWNTIME_ONLY)
+    found = *_ask((availability.data_nodes_minimum,), rule_input), *_ask(rules, _with_downtime(rule_input))
+    order_of = [rule.__name__ for rule in PLAN_RULES]
+    return tuple(sorted(found, key=lambda finding: order_of.index(finding.rule)))
+
+
+def _with_downtime(rule_input: RuleInput) -> RuleInput:
+    return replace(rule_input, downtime=True, strategy=Strategy.IN_PLACE, canary=False)
+
+
 def check_hosts(rule_input: RuleInput) -> tuple[Finding, ...]:
     """Return all findings about prepared hosts."""
     return _ask(HOST_RULES, rule_input)
@@ -220,6 +220,8 @@ def _asked(rule: Rule, rule_input: RuleInput) -> bool:
     kind = rule_input.kind
     if rule in (_ROLLING_ONLY if rule_input.downtime else _DOWNTIME_ONLY):
         return False
+    if rule is returning.copies_can_return and rule_input.downtime:
+        return rule_input.node is None
     if rule is availability.data_nodes_minimum:
         return kind in _THREE_NODES
     return kind is TaskKind.UPGRADING or rule not in _UPGRADES_ONLY
@@ -247,8 +249,9 @@ def rules_held(rule_input: RuleInput, findings: Iterable[Finding]) -> tuple[str,
         kept_files.kept_files_fit: rule_input.keeps,
     }
     rules = (rule for rule in (*PLAN_RULES, *BATCH_RULES) if _asked(rule, rule_input) and judges.get(rule, True))
-    names = {rule.__name__ for rule in rules} - {finding.rule for finding in findings}
-    return tuple(sorted(names & ALONE if len(rule_input.cluster.nodes) == 1 and not rule_input.downtime else names))
+    if len(rule_input.cluster.nodes) == 1:  # see `check_single_node`
+        rules = (rule for rule in rules if rule not in _ROLLING_ONLY)
+    return tuple(sorted({rule.__name__ for rule in rules} - {finding.rule for finding in findings}))
 
 
 def check_node(rule_input: RuleInput) -> tuple[Finding, ...]:

@@ -123,11 +123,12 @@ def closed_indices_replicated(rule_input: RuleInput) -> Iterator[Finding]:
 def shard_limit_room(rule_input: RuleInput) -> Iterator[Finding]:
     """With one node away, the cluster stays within `cluster.max_shards_per_node`.
 
-    Above it, no index can be created, so a rollover fails and clients lose writes. On Elasticsearch 6.8, which only
-    logs this, the rule warns.
+    Above it, no index can be created, so a rollover fails and clients lose writes. Elasticsearch 6.8 only logs
+    this, so there the rule warns, unless the limit would still be exceeded after the upgrade. With `--downtime`, all
+    nodes count.
     """
-    settings = rule_input.seen.settings
-    nodes = evacuation_room(rule_input)
+    settings, target, all_nodes = rule_input.seen.settings, rule_input.image, len(expected_data(rule_input))
+    nodes = all_nodes if rule_input.downtime else evacuation_room(rule_input)
     if nodes < 1:
         return  # data_nodes_minimum says so
     value = settings.effective(_SHARDS_MAX) or str(_SHARDS_MAX_DEFAULT)
@@ -141,10 +142,13 @@ def shard_limit_room(rule_input: RuleInput) -> Iterator[Finding]:
     enforced = all(
         node.engine is EngineKind.OPENSEARCH or node.version >= _FIRST_SHARDS_MAX for node in rule_input.seen.nodes
     )
+    lasting = not value.isdecimal() or int(value) * all_nodes < shards
+    enforced |= lasting and (target.engine is EngineKind.OPENSEARCH or target.version >= _FIRST_SHARDS_MAX)
     report = blocks if enforced else warns
     enough = change_settings(settings, {_SHARDS_MAX: -(-(shards + max(shards // 10, _NEW_SHARDS_MIN)) // nodes)})
     yield report(
-        reason="with a node away, the cluster has more shards than allowed, and nobody can create an index",
+        reason=f"{'after the restart' if rule_input.downtime else 'while a node is down'}, the cluster exceeds its "
+        "shard limit, and no index can be created",
         evidence=f"{shards} shards of open indices on {nodes} data nodes, {_SHARDS_MAX} is {value}",
         remedy=f"{enough}, which leaves room for new indices; or add a data node; or delete indices that nobody needs",
     )

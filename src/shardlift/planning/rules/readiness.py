@@ -9,6 +9,7 @@ from datetime import timedelta
 from shardlift.model import Deprecation, EngineKind, Finding, HostSeen, Image, TaskKind
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.changes import change_indices
+from shardlift.planning.paths.versions import cannot_open
 from shardlift.planning.rules.leftovers import removal
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.releases.jvm_options import refused_options
@@ -21,7 +22,7 @@ _SECURITY = "/_plugins/_security/api/validate"
 _DEPRECATIONS = "/_migration/deprecations"
 _ELASTIC_PROGRAM = re.compile(r"(beat|logstash|kibana|elasticsearch)[\w-]{0,64}/(\d{1,9})\.", re.IGNORECASE)
 _EXPIRES_NOW, _EXPIRES_SOON = timedelta(days=1), timedelta(days=14)
-_DASHBOARDS = ".kibana"
+_DASHBOARDS, _SECURITY_INDEX = ".kibana", ".opendistro_security"
 _OPENSEARCH_3 = 3
 
 
@@ -90,9 +91,11 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
         )
         return
     groups: dict[tuple[str, str, bool], list[Deprecation]] = {}
+    too_old = {index.name for index in rule_input.seen.indices if cannot_open(target, index)}
     for one in ready.deprecations:
         # `index_compatible` reports old indices. Shardlift translates the files of its own nodes.
-        if not one.rebuild and (one.group != "node_settings" or rule_input.operated):
+        is_old = one.rebuild or (one.group == "index_settings" and one.subject in too_old)
+        if not is_old and (one.group != "node_settings" or rule_input.operated):
             groups.setdefault((one.group, one.message, one.critical and not one.in_passing), []).append(one)
     for (group, message, forbids), found in groups.items():
         subjects = [one.subject for one in found if one.subject]
@@ -121,8 +124,8 @@ def security_documents_current(rule_input: RuleInput) -> Iterator[Finding]:
     """OpenSearch 3 can read the users and roles of the security plugin.
 
     With the format of Open Distro 0.x, nobody could log in. `POST _plugins/_security/api/migrate` converts them, but
-    deletes their index first, so save them before. Only an administrator may ask, so other logins get a warning with
-    the request to send.
+    deletes their index first, so save them before. Only an administrator may check the format. Other accounts get a
+    warning with the request to send, unless OpenSearch 2 created the security index.
     """
     ready, target = rule_input.seen.readiness, rule_input.image
     if ready is None or target.engine is not EngineKind.OPENSEARCH or target.version.major < _OPENSEARCH_3:
@@ -137,12 +140,22 @@ def security_documents_current(rule_input: RuleInput) -> Iterator[Finding]:
             "_plugins/_security/api/migrate, which deletes the index of users and roles and writes it anew; if that "
             "fails, only the saved files have them",
         )
-    elif _SECURITY in ready.unread:
+    elif _SECURITY in ready.unread and not _has_recent_security_index(rule_input):
         yield warns(
             reason="nobody knows whether the target can read the documents of the security plugin",
             evidence=ready.unread[_SECURITY],
             remedy=f'as an administrator, GET {_SECURITY}: the answer must be "already migrated"',
         )
+
+
+def _has_recent_security_index(rule_input: RuleInput) -> bool:
+    """Return whether OpenSearch 2 created it. Its tools write only the new format to a new index."""
+    return any(
+        (index.name, index.created_by) == (_SECURITY_INDEX, EngineKind.OPENSEARCH)
+        and index.created_on is not None
+        and index.created_on.major >= _OPENSEARCH_3 - 1
+        for index in rule_input.seen.indices
+    )
 
 
 def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
@@ -190,7 +203,9 @@ def own_java_fits(rule_input: RuleInput) -> Iterator[Finding]:
     ready, target = rule_input.seen.readiness, rule_input.image
     if ready is None or not rule_input.operated:
         return
-    nodes = [f"{host.node} (Java {host.java})" for host in ready.hosts if _needs_other_java(host, target)]
+    started = {name for name, host in rule_input.hosts.items() if host.rehearsal and host.rehearsal.starts}
+    doubtful = (host for host in ready.hosts if _needs_other_java(host, target) and host.node not in started)
+    nodes = [f"{host.node} (Java {host.java})" for host in doubtful]
     if nodes:
         variable = "OPENSEARCH_JAVA_HOME" if target.engine is EngineKind.OPENSEARCH else "ES_JAVA_HOME"
         yield warns(

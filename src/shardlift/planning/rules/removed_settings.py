@@ -7,6 +7,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from shardlift.model import EngineKind, Finding, IndexSeen, Readiness
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.changes import change_indices, delete_index
+from shardlift.planning.paths.reindexing import survives_rebuild
+from shardlift.planning.paths.versions import cannot_open
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.releases.removed_settings import RemovedSetting, removed_in
 from shardlift.text.printed import request
@@ -37,12 +39,17 @@ def no_removed_settings(rule_input: RuleInput) -> Iterator[Finding]:
             remedy=f"{request('GET {}/{}', *paths[0].split('/', 1))}, and store the template of the answer again "
             f"without the setting{_instead(key, removed)}",
         )
-    indices = _users((index.name, index.settings) for index in rule_input.seen.indices)
+    indices = _users((index.name, _lasting_settings(rule_input, index)) for index in rule_input.seen.indices)
     yield from _archived(rule_input, indices)
     # Elasticsearch keeps such settings of old indices, and its own check reports them, also those in files.
     if rule_input.image.engine is EngineKind.OPENSEARCH:
         yield from _removed_from_indices(rule_input, indices)
     yield from _removed_from_files(rule_input, ready)
+
+
+def _lasting_settings(rule_input: RuleInput, index: IndexSeen) -> Iterable[str]:
+    """Return the index settings that the target will see. An index that is too old gets rebuilt, and loses some."""
+    return filter(survives_rebuild, index.settings) if cannot_open(rule_input.image, index) else index.settings
 
 
 def _with_values(settings: Mapping[str, str]) -> list[str]:
@@ -117,12 +124,19 @@ def _archived(rule_input: RuleInput, indices: Mapping[str, list[str]]) -> Iterat
 
 
 def _removed_from_indices(rule_input: RuleInput, indices: Mapping[str, list[str]]) -> Iterator[Finding]:
-    for key, names, removed in _removed(rule_input, indices):
+    found = list(_removed(rule_input, indices))
+    reported: set[tuple[str, ...]] = set()
+    for key, names, removed in found:
         if removed.harm is not None:
+            # One new index resolves all settings that do the same harm.
+            alike = tuple(one for one, users, entry in found if (users, entry.harm) == (names, removed.harm))
+            if alike in reported:
+                continue
+            reported.add(alike)
             yield blocks(
                 some(names),
                 reason=f"the target does not know a setting of these indices: {removed.harm}",
-                evidence=key,
+                evidence=", ".join(alike),
                 remedy=f"create a new index without the setting{_instead(key, removed)}. Copy the documents there, and "
                 f"let the clients use it. Only then {delete_index(names[0])}",
             )
@@ -139,9 +153,12 @@ def _removed_from_files(rule_input: RuleInput, ready: Readiness) -> Iterator[Fin
     """The nodes list the settings of their files, with those that they have added themselves."""
     file, translated = f"{rule_input.image.engine}.yml", rule_input.translates
     files = _users((host.node, _with_values(host.settings)) for host in ready.hosts)
-    for key, nodes, removed in _removed(rule_input, files):
+    plugins = {node.name: {plugin.name for plugin in node.plugins} for node in rule_input.seen.nodes}
+    for key, listing, removed in _removed(rule_input, files):
+        nodes = [name for name in listing if removed.added_by not in plugins.get(name, ())]
         stops = removed.decide and translated
-        if removed.automatic or not (stops or (rule_input.operated and ready.deprecations is None)):
+        # Where Shardlift edits the file, it reads the file itself, and the rehearsal reports each change.
+        if removed.automatic or not nodes or not (stops or (not translated and ready.deprecations is None)):
             continue
         if stops:
             remedy = str(removed.instead)

@@ -28,7 +28,7 @@ def copies_can_return(rule_input: RuleInput) -> Iterator[Finding]:
     A green cluster can have copies that stay only because no other node takes them, for example after a shrink has
     pinned an index. The rule asks filters, tiers, both `total_shards_per_node`, awareness, `allocation.enable`,
     watermarks and versions. It only warns if patch releases differ, which newer engines accept. A running task waits up
-    to `SHARDLIFT_SAFETY_TIMEOUT_S`.
+    to `SHARDLIFT_SAFETY_TIMEOUT_S`. The rule also applies to `--downtime`, where such a replica would be lost too.
     """
     found = unassignable_copies(rule_input)
     by_cause: dict[tuple[str, str], list[Unassignable]] = {}
@@ -53,10 +53,10 @@ def copies_can_return(rule_input: RuleInput) -> Iterator[Finding]:
 def unassignable_copies(rule_input: RuleInput) -> list[Unassignable]:
     """Return the first copies that would stay unassigned. Before a task, other rules report some of the causes."""
     target = rule_input.image.engine is EngineKind.OPENSEARCH, rule_input.image.version
-    unasked = []
+    unasked = ["node_version"] if rule_input.downtime else []
     if rule_input.node is None:
         unasked.append("enable")  # see `allocation_enabled`
-        if any(finding.severity is Severity.BLOCK for finding in zones_present(rule_input)):
+        if not rule_input.downtime and any(finding.severity is Severity.BLOCK for finding in zones_present(rule_input)):
             unasked.append("awareness")
     found = unassignable(rule_input.seen, _afterwards(rule_input), target, _rejoins(rule_input), unasked)
     return list(islice(found, _COPIES_MAX))

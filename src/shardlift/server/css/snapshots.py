@@ -5,20 +5,23 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import replace
+from dataclasses import asdict, replace
 from typing import Annotated
 
-from fastapi import APIRouter, Path, Response
+import structlog
+from fastapi import APIRouter, Path, Request, Response
 from pydantic import AliasChoices, BaseModel, BeforeValidator, Field
 
-from shardlift.access.rights import Right, serves
+from shardlift.access.rights import Right, may, serves
 from shardlift.errors import EngineError, NotFoundError, RefusedError, wrong_value
 from shardlift.model import Cluster, EngineKind, Snapshot, SnapshotSettings, SnapshotState
+from shardlift.model.restore import RestoreOptions
 from shardlift.model.values import WrongValueError
 from shardlift.model.values.renaming import Renaming
 from shardlift.server.auth.callers import CssCluster, Located
 from shardlift.server.bodies import css_parsed
 from shardlift.server.css.documents import CssDocument, css_time
+from shardlift.server.css.patience import patience_of
 from shardlift.server.css.schemas import CreateSnapshotBody, Truth
 from shardlift.server.docs import body_of
 from shardlift.server.errors import (
@@ -30,6 +33,7 @@ from shardlift.server.errors import (
     ApiError,
     css_error,
 )
+from shardlift.summary.of_restore import restore_notes
 from shardlift.work.restores import Restores, RestoreStatus
 from shardlift.work.snapshots import Snapshots
 
@@ -39,6 +43,8 @@ router = APIRouter(prefix="/v1.0/{project_id}/clusters/{cluster_id}", tags=["CSS
 _STATUS = {SnapshotState.RUNNING: "BUILDING", SnapshotState.SUCCESS: "COMPLETED"}
 _RESTORED = {RestoreStatus.RUNNING: "restoring", RestoreStatus.SUCCESS: "success", RestoreStatus.FAILED: "failed"}
 _MANUAL, _AUTOMATIC = ("1", "manual"), ("0", "auto")
+
+_log = structlog.get_logger(__name__)
 
 
 class CreatedSnapshot(BaseModel):
@@ -110,7 +116,9 @@ class RestoreSnapshotBody(BaseModel):
         validation_alias=AliasChoices("rename_replacement", "renameReplacement"),
         description="What replaces it, such as `restored-$1`",
     )
-    replace_exist_indices: Truth = Field(default=False, description="Must be false: Shardlift overwrites no index")
+    replace_exist_indices: Truth = Field(
+        default=False, description="Overwrite existing indices, after a safety snapshot. Only for administrators"
+    )
 
 
 class _Policy(BaseModel):
@@ -214,16 +222,27 @@ async def list_snapshots(found: CssCluster) -> SnapshotList:
     openapi_extra=body_of(RestoreSnapshotBody),
 )
 @serves(Restores.begin)
-async def restore_snapshot(found: CssCluster, snapshot_id: Annotated[str, Path(description="Snapshot ID")]) -> None:
-    """The restore runs when the answer leaves. It overwrites nothing, and leaves out system indices."""
+async def restore_snapshot(
+    found: CssCluster, snapshot_id: Annotated[str, Path(description="Snapshot ID")], request: Request
+) -> None:
+    """The restore is running when the response is sent. It also recreates missing templates, pipelines and aliases."""
     asked = css_parsed(RestoreSnapshotBody, found.body)
-    if asked.replace_exist_indices:
-        raise ApiError(UNSUPPORTED, "Shardlift overwrites no index. Rename the restored ones, or delete the others.")
+    if asked.replace_exist_indices and not may(Right.OVERWRITE):
+        raise ApiError(
+            UNSUPPORTED, "Only an administrator's key may replace indices. Rename the restored ones instead."
+        )
+    options = RestoreOptions(replace=True, confirm=asked.target_cluster) if asked.replace_exist_indices else None
     try:
         renaming = Renaming.of_java(asked.rename_pattern, asked.rename_replacement)
         with _css_errors():
-            await found.service.restores.begin(
-                found.cluster, snapshot_id, into=asked.target_cluster, indices=asked.indices, renaming=renaming
+            begun = await found.service.restores.begin(
+                found.cluster,
+                snapshot_id,
+                into=asked.target_cluster,
+                indices=asked.indices,
+                renaming=renaming,
+                options=options,
+                patience=patience_of(request),
             )
     except WrongValueError as error:
         raise wrong_value(error, "rename_pattern", asked.rename_pattern) from None
@@ -231,6 +250,8 @@ async def restore_snapshot(found: CssCluster, snapshot_id: Annotated[str, Path(d
         if error.field != "snapshot":
             raise
         raise ApiError(NOT_FOUND) from None
+    for problem, remedy in restore_notes(asdict(begun.report)):  # the response has no body
+        _log.warning("restore needs attention", cluster=begun.target.name, problem=problem, remedy=remedy)
 
 
 @router.delete("/index_snapshot/{snapshot_id}", summary="DeleteSnapshot: deleting a snapshot", response_class=Response)

@@ -18,6 +18,7 @@ from shardlift.server.names import is_name
 from shardlift.server.native.access import SignedIn, located
 from shardlift.server.native.schemas import (
     Document,
+    FindingDocument,
     HopReportDocument,
     StateName,
     SummaryDocument,
@@ -85,6 +86,8 @@ class GroupDocument(BaseModel):
 class StartedGroupDocument(GroupDocument, UpgradeResponse):
     """A group that has just started."""
 
+    findings: list[FindingDocument] = Field(description="The warnings of its initial check")
+
 
 @router.post("/checks", summary="Checks the upgrade of several clusters", openapi_extra=body_of(GroupBody))
 @serves(Groups.check)
@@ -106,8 +109,10 @@ async def check_group(caller: SignedIn) -> GroupCheckDocument:
 async def begin_group(caller: SignedIn) -> StartedGroupDocument:
     """Checks all clusters, and begins none if one is blocked. Each begins once the one before it has succeeded."""
     body, requests = await _requests(caller)
-    begun = await caller.service.groups.begin(requests, body.via, snapshot=body.snapshot, reindex=body.reindex)
-    return body.annotate(StartedGroupDocument.model_validate(await _describe(caller, begun)))
+    begun, findings = await caller.service.groups.begin(
+        requests, body.via, snapshot=body.snapshot, reindex=body.reindex
+    )
+    return body.annotate(StartedGroupDocument.model_validate(await _describe(caller, begun) | {"findings": findings}))
 
 
 @router.get("/{group_id}", summary="A group, and how far each of its clusters is")

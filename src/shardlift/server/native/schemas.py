@@ -183,7 +183,11 @@ class PolicyChangeBody(BaseModel):
 class UpgradeResponse(BaseModel):
     """The part that all responses to an `UpgradeBody` share."""
 
-    ignored_fields: list[str] = Field(default=[], description="Unknown fields of the request, which had no effect")
+    ignored_fields: list[str] = Field(
+        default=[],
+        exclude_if=lambda names: not names,
+        description="Unknown fields of the request, which had no effect. Absent if there are none",
+    )
 
 
 Response = TypeVar("Response", bound=UpgradeResponse)
@@ -462,6 +466,11 @@ class SnapshotDocument(Document):
     )
     description: str = Field(description="What its request said about it")
     automatic: bool = Field(description="Whether a policy took it")
+    skipped: list[str] = Field(
+        default=[],
+        exclude_if=lambda names: not names,
+        description="Only in the response that starts it: objects that Shardlift could not save for a later restore",
+    )
     unsafe: bool = Field(
         validation_alias=AliasPath("seen", "unsafe"),
         description="Whether it may contain files from a rolled-back upgrade, and so does not count as a backup",
@@ -733,7 +742,10 @@ class TaskHead(Document):
     paused: bool = Field(description="Whether it pauses before the next node")
     at_rest: bool = Field(description="Whether it is idle between two nodes")
     approved: bool = Field(description="Whether its canary may take shards")
-    warnings: list[Text] = Field(default=[], description="Risks that concern a rollback or a rejection")
+    warnings: list[Text] = Field(default=[], description="Nodes that lost their data, and risks for a recovery")
+    findings: list[FindingDocument] = Field(
+        default=[], validation_alias=AliasPath("plan", "findings"), description="The warnings of its initial check"
+    )
     rejected: bool = Field(description="Whether an operator has rejected its canary")
     waiting_for: str | None = Field(description="Why it waits between two nodes, and what to do; null for no reason")
     hold_until: Moment | None = Field(description="ISO 8601, UTC; when its maintenance window opens; null for none")

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 from fastapi import APIRouter, Path
 from pydantic import AliasPath, BaseModel, ConfigDict, Field
 
 from shardlift.access.rights import Right, serves
+from shardlift.model.restore import RestoreOptions
+from shardlift.model.values import listed
 from shardlift.server.bodies import native_parsed
-from shardlift.server.css.schemas import CreateSnapshotBody
+from shardlift.server.css.schemas import CreateSnapshotBody, Truth
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster
 from shardlift.server.native.schemas import Document, Moment, SnapshotDocument
@@ -54,6 +56,38 @@ class RestoreBody(BaseModel):
     into: str = Field(default="", description="Name or id of another cluster of the project that has the repository")
     indices: str = Field(default="", description="Names and patterns, joined by commas, such as `*,-logs-*`")
     rename: str = Field(default="", description="The new names, such as `restored-*`, where `*` is the old name")
+    replace: Truth = Field(default=False, description="Overwrite existing indices, after a safety snapshot")
+    global_state: Truth = Field(
+        default=False, description="Replace the global state, and all feature states except `security`"
+    )
+    feature_states: str = Field(default="", description="Elasticsearch feature states to replace, joined by commas")
+    confirm: str = Field(default="", max_length=128, description="Name of the target cluster; required to replace")
+
+
+class ObjectDocument(Document):
+    """A template, pipeline, stored script, lifecycle policy or alias."""
+
+    kind: str = Field(description="Such as `ingest_pipeline`, `index_template` or `alias`")
+    name: str = Field(description="Its name")
+
+
+class MissingDocument(ObjectDocument):
+    """Something that the application may need, and that the restore could not provide."""
+
+    reason: str = Field(description="Why it is missing")
+    remedy: str = Field(description="What to do, with the request or command")
+
+
+class SuspensionDocument(Document):
+    """A lifecycle policy that would have deleted a restored index."""
+
+    index: str = Field(description="The restored index")
+    policy: str = Field(description="The ILM or ISM policy")
+    resume: str = Field(description="The request that resumes the policy, which then deletes the index")
+
+
+def _reported(name: str, description: str, part: str = "report") -> Any:
+    return Field(validation_alias=AliasPath(part, name), description=description)
 
 
 class BegunDocument(Document):
@@ -65,13 +99,22 @@ class BegunDocument(Document):
     indices: dict[str, str] = Field(
         validation_alias=AliasPath("plan", "indices"), description="The new name of each index, by its old one"
     )
-    aliases: bool = Field(validation_alias=AliasPath("plan", "aliases"), description="Whether they get their aliases")
+    aliases: bool = Field(validation_alias="has_aliases", description="Whether they get their aliases")
     total_bytes: int | None = Field(
         validation_alias=AliasPath("plan", "bytes"), description="Size of their primaries; null if unknown"
     )
     left_out: list[str] = Field(
         validation_alias=AliasPath("plan", "left_out"), description="System indices that the request matches"
     )
+    replaced: list[str] = _reported("replaced", "Existing indices that it overwrites", "plan")
+    global_state: bool = _reported("global_state", "Whether it replaced the global state", "plan")
+    feature_states: list[str] = _reported("feature_states", "Feature states that it replaces", "plan")
+    safety_snapshot: str | None = Field(description="The snapshot of what it replaces; null if there is none")
+    created: list[ObjectDocument] = _reported("created", "Objects that the target lacked, and now has")
+    missing: list[MissingDocument] = _reported("missing", "What the application may still lack")
+    not_needed: list[ObjectDocument] = _reported("not_needed", "Saved objects that these indices do not need")
+    suspended: list[SuspensionDocument] = _reported("suspended", "Lifecycle policies that it suspended")
+    warnings: list[str] = _reported("warnings", "What it skipped or could not check")
 
 
 class RestoredIndex(Document):
@@ -105,8 +148,8 @@ class RestorePage(Document):
 @serves(Right.READ)
 async def list_snapshots(found: OfCluster) -> SnapshotPage:
     """All snapshots in Shardlift's repository, newest first."""
-    listed = await found.service.snapshots.list(found.cluster)
-    return SnapshotPage(total=len(listed), snapshots=listed)
+    snapshots = await found.service.snapshots.list(found.cluster)
+    return SnapshotPage(total=len(snapshots), snapshots=snapshots)
 
 
 @router.post("/snapshots", summary="Takes a snapshot", status_code=202, openapi_extra=body_of(SnapshotBody))
@@ -144,10 +187,19 @@ async def remove_snapshot(
 async def restore_snapshot(
     found: OfCluster, snapshot: Annotated[str, Path(description="Id of the snapshot, or its name")]
 ) -> BegunDocument:
-    """Overwrites nothing, and leaves out system indices. Answers while it runs; the target's restores show its end."""
+    """Recreates missing templates, pipelines, scripts, policies and aliases. Only administrators may replace anything.
+
+    Responds while the engine copies the shards; the target's restores show the end.
+    """
     body = native_parsed(RestoreBody, found.body)
+    options = RestoreOptions(body.replace, body.global_state, tuple(listed(body.feature_states)), body.confirm)
     begun = await found.service.restores.begin(
-        found.cluster, snapshot, into=body.into, indices=body.indices, renaming=renaming_of(body.rename)
+        found.cluster,
+        snapshot,
+        into=body.into,
+        indices=body.indices,
+        renaming=renaming_of(body.rename),
+        options=options,
     )
     return BegunDocument.model_validate(begun)
 

@@ -13,7 +13,7 @@ from shardlift.access.audit import note
 from shardlift.access.rights import Right, guarded, needs
 from shardlift.errors import NotFoundError, RefusedError, ShardliftError
 from shardlift.execution.backend import Backend
-from shardlift.model import Cluster, Finding, PlannedHop, UpgradePath
+from shardlift.model import Cluster, Finding, PlannedHop, Severity, UpgradePath
 from shardlift.model.requests import UpgradeRequest
 from shardlift.service.tasks.upgrade_paths import UpgradePaths, permit_job, require_group
 from shardlift.store.jobs import JobStore
@@ -119,8 +119,8 @@ class Groups:
         *,
         snapshot: bool = False,
         reindex: bool = False,
-    ) -> str:
-        """Check all clusters, then store their paths in this order. Return the id of the group.
+    ) -> tuple[str, tuple[Finding, ...]]:
+        """Check all clusters, then store their paths in this order. Return the id of the group, and its warnings.
 
         Stores nothing if one cluster cannot begin now, and raises its error, or RefusedError with all findings.
         """
@@ -130,7 +130,14 @@ class Groups:
         if stuck := [one for one in found if not one.ready]:
             note("route.begin", project_id=stuck[0].cluster.project_id, cluster_id=stuck[0].cluster.id)
             raise _refusal(stuck, alone=len(found) == 1)
-        return await self._paths.queue(requests, via, snapshot=snapshot, reindex=reindex)
+        warnings = tuple(
+            finding if len(found) == 1 else _of(one.cluster, finding)
+            for one in found
+            for hop in one.hops
+            for finding in hop.check.findings
+            if finding.severity is Severity.WARN
+        )
+        return await self._paths.queue(requests, via, snapshot=snapshot, reindex=reindex), warnings
 
     @needs(Right.SEE)
     async def members(self, group_id: str, project_id: str | None = None) -> tuple[Member, ...]:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from collections.abc import Sequence
+from dataclasses import asdict, replace
 from urllib.parse import urlencode
 
 from fastapi import APIRouter, HTTPException
@@ -27,7 +28,7 @@ from shardlift.service.rights import right_to_remove
 from shardlift.service.tasks.upgrade_paths import UpgradePaths
 from shardlift.summary import standings, summaries
 from shardlift.summary.facts import last_snapshot
-from shardlift.summary.of_restore import of_restore
+from shardlift.summary.of_restore import of_restore, restore_notes
 from shardlift.summary.phase import Phase
 from shardlift.summary.wording import NOUNS
 from shardlift.text.readable import some
@@ -147,7 +148,9 @@ async def show_snapshots(visit: Visit, name: str) -> Response:
     return await live_page(visit, lambda: _snapshots(visit, cluster, Form({})))
 
 
-async def _snapshots(visit: Visitor, cluster: Cluster, form: Form, restore: Form | None = None) -> Shown:
+async def _snapshots(
+    visit: Visitor, cluster: Cluster, form: Form, restore: Form | None = None, notes: Sequence[tuple[str, str]] = ()
+) -> Shown:
     async def ask(_last: object) -> tuple[tuple[Snapshot, ...], tuple[Standing, ...], str]:
         found: tuple[Snapshot, ...] = ()
         try:
@@ -169,6 +172,7 @@ async def _snapshots(visit: Visitor, cluster: Cluster, form: Form, restore: Form
         form=form,
         now=visit.service.clock.now(),
         restore=restore or Form({}),
+        notes=notes,
         restorable=[(one.seen.name,) * 2 for one in found if one.seen.state in _RESTORABLE],
         targets=[("", cluster.name), *((one.id, one.name) for one in others if one.id != cluster.id)],
         restores=[
@@ -203,6 +207,8 @@ async def restore_snapshot(visit: Visit, name: str) -> Response:
     except ShardliftError as error:
         form.refuse(visit, error, "snapshot", "rename", indices="chosen", cluster="into")
         return page(visit, await _snapshots(visit, cluster, Form({}), form), status=form.status)
+    if notes := [*restore_notes(asdict(begun.report))]:  # nothing stores them, so a redirect would lose them
+        return page(visit, await _snapshots(visit, begun.target, Form({}), notes=notes))
     return done(visit, f"/clusters/{begun.target.id}/snapshots")
 
 

@@ -1,0 +1,184 @@
+"""Reads and creates templates, pipelines, stored scripts, lifecycle policies and aliases.
+
+The cluster state has most of them, and needs no permission beyond monitoring. It lists only the names of aliases, and
+ISM keeps its policies in an index.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import replace
+from http import HTTPStatus
+from typing import Any, TypeVar
+from urllib.parse import quote
+
+from shardlift.engine import calls, parse
+from shardlift.engine.calls import Call
+from shardlift.engine.transport import Json, error_reason
+from shardlift.errors import EngineError
+from shardlift.model import EngineKind
+from shardlift.model.cluster_objects import Body, ClusterObjects, IndexLinks, ObjectKind
+
+T = TypeVar("T")
+
+_PATIENCE_S = 50.0  # a master builds the mappings of all indices, though the filter drops them
+_REFUSALS = frozenset({400, 404, 405, 409, 500})  # every other node would respond in the same way
+_SEARCH_SIZE_MAX = 10_000
+_STATE_FIELDS = (
+    "templates", "index_template", "component_template", "ingest", "search_pipeline", "stored_scripts",
+    "index_lifecycle.policies.*.policy", "data_stream", "indices.*.state", "indices.*.aliases",
+    "indices.*.rollover_info.*.time", "indices.*.settings.*pipeline", "indices.*.settings.*lifecycle*",
+    "indices.*.settings.*creation_date",
+)  # fmt: skip
+# Elasticsearch 9.2 reports these with templates and pipelines, and rejects them in a request.
+_SYSTEM_FIELDS = frozenset({"created_date", "created_date_millis", "modified_date", "modified_date_millis"})
+_TEMPLATES = frozenset({ObjectKind.COMPONENT_TEMPLATE, ObjectKind.INDEX_TEMPLATE, ObjectKind.LEGACY_TEMPLATE})
+
+STATE = Call(
+    "GET",
+    "/_cluster/state/metadata",
+    {"flat_settings": "true", "filter_path": ",".join(f"metadata.{name}" for name in _STATE_FIELDS)},
+    patience_s=_PATIENCE_S,
+    master=True,
+)
+# Without the plugin, OpenSearch responds with 400.
+ISM_POLICIES = Call("GET", "/_plugins/_ism/policies", {"size": str(_SEARCH_SIZE_MAX)}, answers=frozenset({400}))
+ISM_MANAGED = Call("GET", "/_plugins/_ism/explain", {"size": str(_SEARCH_SIZE_MAX)}, patience_s=_PATIENCE_S)
+
+
+class RestObjects:
+    """Implements `engine.protocol.Objects`. `closed_count`: whether a call may include closed indices."""
+
+    def __init__(
+        self, ask: Callable[[Call, Callable[[Any], Any]], Awaitable[Any]], closed_count: Callable[[], Awaitable[bool]]
+    ) -> None:
+        self._ask = ask
+        self._closed_count = closed_count
+
+    async def read(self, engine: EngineKind) -> ClusterObjects:
+        unreadable: list[str] = []
+
+        async def if_permitted(call: Call, read: Callable[[Json], T], what: str) -> T | None:
+            try:
+                result: T = await self._ask(call, read)
+            except EngineError as error:
+                if error.status != HTTPStatus.FORBIDDEN:
+                    raise
+                unreadable.append(what)
+                return None
+            return result
+
+        found: ClusterObjects = await self._ask(STATE, objects_of)
+        call = aliases_call(hidden=await self._closed_count())
+        defined = await if_permitted(call, alias_definitions, "alias definitions") or {}
+        aliases = {
+            owner: {name: defined.get(owner, {}).get(name) for name in names} for owner, names in found.aliases.items()
+        }
+        definitions, managed = dict(found.definitions), None
+        if engine is EngineKind.OPENSEARCH and (
+            policies := await if_permitted(ISM_POLICIES, ism_policies, "ISM policies")
+        ):
+            definitions[ObjectKind.ISM_POLICY] = policies
+            managed = await if_permitted(ISM_MANAGED, ism_managed, "ISM assignments")
+        return replace(
+            found, definitions=definitions, aliases=aliases, ism_policies=managed or {}, unreadable=tuple(unreadable)
+        )
+
+    async def create(self, kind: ObjectKind, name: str, body: Body) -> None:
+        await self._change(create_call(kind, name, body))
+
+    async def update_aliases(self, actions: Sequence[Body]) -> None:
+        await self._change(replace(calls.update_aliases([dict(one) for one in actions]), answers=_REFUSALS))
+
+    async def set_ism_policy(self, index: str, policy: str | None) -> None:
+        problem = await self._ask(ism_assignment_call(index, policy), ism_failure)
+        if problem and "does not have a policy" not in problem:
+            raise EngineError(problem, status=HTTPStatus.BAD_REQUEST.value)
+
+    async def _change(self, call: Call) -> None:
+        if problem := await self._ask(call, refusal_reason):
+            raise EngineError(problem, status=HTTPStatus.BAD_REQUEST.value)
+
+
+def aliases_call(*, hidden: bool) -> Call:
+    return Call("GET", "/_alias", {"expand_wildcards": "all"} if hidden else {}, patience_s=_PATIENCE_S)
+
+
+def create_call(kind: ObjectKind, name: str, body: Body) -> Call:
+    params = {"create": "true"} if kind in _TEMPLATES else {}
+    path = f"/{kind.path.format(quote(name, safe=''))}"
+    return Call("PUT", path, params, body, answers=_REFUSALS, patience_s=_PATIENCE_S)
+
+
+def ism_assignment_call(index: str, policy: str | None) -> Call:
+    action, body = ("remove", None) if policy is None else ("add", {"policy_id": policy})
+    return Call("POST", f"/_plugins/_ism/{action}/{quote(index, safe='')}", body=body)
+
+
+def refusal_reason(body: Json) -> str:
+    return error_reason(body, "") if "error" in body else ""
+
+
+def objects_of(state: Json) -> ClusterObjects:
+    """Read the cluster state's metadata. Aliases get only their names."""
+    metadata = state.get("metadata", {})
+    indices, streams = metadata.get("indices", {}), metadata.get("data_stream", {})
+    aliases = {name: dict.fromkeys(one["aliases"]) for name, one in indices.items() if one.get("aliases")}
+    for alias, one in streams.get("data_stream_aliases", {}).items():
+        for stream in one["data_streams"]:
+            aliases.setdefault(stream, {})[alias] = None
+    return ClusterObjects(
+        definitions=_definitions(metadata),
+        aliases=aliases,
+        data_streams={
+            name: tuple(index["index_name"] for index in one["indices"])
+            for name, one in streams.get("data_stream", {}).items()
+        },
+        indices={name: _links(one) for name, one in indices.items()},
+    )
+
+
+def _definitions(metadata: Json) -> dict[ObjectKind, Mapping[str, Body]]:
+    """An ILM policy's entry also has the credentials of its author. Only `policy` is kept."""
+    policies = metadata.get("index_lifecycle", {}).get("policies", {})
+    found = {
+        ObjectKind.STORED_SCRIPT: {name: {"script": one} for name, one in metadata.get("stored_scripts", {}).items()},
+        ObjectKind.INGEST_PIPELINE: _pipelines(metadata.get("ingest", {})),
+        ObjectKind.SEARCH_PIPELINE: _pipelines(metadata.get("search_pipeline", {})),
+        ObjectKind.ILM_POLICY: {name: {"policy": one["policy"]} for name, one in policies.items()},
+        ObjectKind.COMPONENT_TEMPLATE: metadata.get("component_template", {}).get("component_template", {}),
+        ObjectKind.INDEX_TEMPLATE: metadata.get("index_template", {}).get("index_template", {}),
+        ObjectKind.LEGACY_TEMPLATE: metadata.get("templates", {}),
+    }
+    return {
+        kind: {name: {key: body[key] for key in body if key not in _SYSTEM_FIELDS} for name, body in bodies.items()}
+        for kind, bodies in found.items()
+        if bodies
+    }
+
+
+def _pipelines(section: Json) -> dict[str, Body]:
+    return {one["id"]: one["config"] for one in section.get("pipeline", ())}
+
+
+def _links(index: Json) -> IndexLinks:
+    settings = {key: parse.flat_value(value) for key, value in index.get("settings", {}).items()}
+    return IndexLinks(settings, max((one["time"] for one in index.get("rollover_info", {}).values()), default=None))
+
+
+def alias_definitions(body: Json) -> dict[str, Mapping[str, Body]]:
+    return {owner: one["aliases"] for owner, one in body.items()}
+
+
+def ism_policies(body: Json) -> dict[str, Body]:
+    return {one["_id"]: {"policy": one["policy"]} for one in body.get("policies", ())}
+
+
+def ism_managed(body: Json) -> dict[str, str]:
+    """The response has a count beside its indices."""
+    return {name: one["policy_id"] for name, one in body.items() if isinstance(one, dict) and one.get("policy_id")}
+
+
+def ism_failure(body: Json) -> str:
+    """ISM responds with 200 even if it has changed nothing."""
+    return "; ".join(one["reason"] for one in body["failed_indices"])

@@ -1,0 +1,45 @@
+"""Removes the cluster settings that an upgrade has archived, and records their values.
+
+A new version renames each cluster setting that it does not know to `archived.NAME`. That happens when a node is elected
+with the state from its own disk, or with the first settings update that a new master accepts. From then on, the cluster
+rejects every settings update. Removing a setting before the upgrade is not enough: ISM writes its own again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+import structlog
+
+from shardlift.engine.protocol import Engine
+from shardlift.model import ClusterSettings
+from shardlift.planning.rules.archived_settings import ARCHIVED, describe_setting
+from shardlift.releases.removed_settings import removed_in
+from shardlift.store.journal import Journal
+
+_log = structlog.get_logger(__name__)
+
+
+async def remove_archived_settings(
+    journal: Journal, engine: Engine, settings: ClusterSettings, *, task_id: str, expected: Collection[str]
+) -> bool:
+    """Return whether there were archived settings, and they are gone now.
+
+    Removes nothing unless all of them are known to be dropped, because the engine only accepts removing all at once.
+    `expected`: the cluster's settings before the upgrade. If one of them is archived now, the target has dropped it.
+    """
+    if not settings.archived:
+        return False
+    newest = max(await engine.nodes(), key=lambda node: node.release)
+    names = (key.removeprefix(ARCHIVED) for key in settings.archived)
+    if not all(name in expected or removed_in(name, newest.engine, newest.version) for name in names):
+        return False
+    for layer in ("persistent", "transient"):
+        for key, value in settings.layer(layer).items():
+            if key.startswith(ARCHIVED):
+                described = describe_setting(key.removeprefix(ARCHIVED), value, newest.engine, newest.version)
+                await journal.record_archived(task_id, layer, key, described)
+                _log.info("removing an archived cluster setting", task=task_id, setting=described)
+    journal.lease.check()
+    await engine.remove_archived_settings()
+    return True

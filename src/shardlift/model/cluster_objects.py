@@ -1,0 +1,80 @@
+"""What an application needs besides its indices: templates, pipelines, stored scripts, lifecycle policies, aliases."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Any
+
+Body = Mapping[str, Any]
+
+
+class ObjectKind(StrEnum):
+    """In the order of creation: a kind can only refer to itself and to those before it."""
+
+    STORED_SCRIPT = "stored_script"
+    INGEST_PIPELINE = "ingest_pipeline"
+    SEARCH_PIPELINE = "search_pipeline"
+    ILM_POLICY = "ilm_policy"
+    ISM_POLICY = "ism_policy"
+    COMPONENT_TEMPLATE = "component_template"
+    INDEX_TEMPLATE = "index_template"
+    LEGACY_TEMPLATE = "legacy_template"
+
+    @property
+    def path(self) -> str:
+        """The REST path, with `{}` for the name."""
+        return f"{_PATHS[self]}/{{}}"
+
+
+_PATHS = {
+    ObjectKind.STORED_SCRIPT: "_scripts",
+    ObjectKind.INGEST_PIPELINE: "_ingest/pipeline",
+    ObjectKind.SEARCH_PIPELINE: "_search/pipeline",
+    ObjectKind.ILM_POLICY: "_ilm/policy",
+    ObjectKind.ISM_POLICY: "_plugins/_ism/policies",
+    ObjectKind.COMPONENT_TEMPLATE: "_component_template",
+    ObjectKind.INDEX_TEMPLATE: "_index_template",
+    ObjectKind.LEGACY_TEMPLATE: "_template",
+}
+
+
+def kind_label(kind: str) -> str:
+    """Return a kind such as `ilm_policy` as it appears in a sentence."""
+    return kind.replace("_", " ").replace("ilm", "ILM").replace("ism", "ISM")
+
+
+@dataclass(frozen=True, slots=True)
+class IndexLinks:
+    """The flat index settings that refer to objects, and the dates from which lifecycle policies count.
+
+    `rolled_over_ms`: None if the index has not rolled over, and always on Elasticsearch 6.8.
+    """
+
+    settings: Mapping[str, str] = field(default_factory=dict)
+    rolled_over_ms: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterObjects:
+    """The objects of a cluster at one moment. Saved with snapshots, so new fields need defaults.
+
+    `definitions`: the request body that creates each object. `aliases`: their definitions, by index or data stream;
+    None if only the name is readable. `data_streams`: their backing indices, the write index last. `ism_policies`: the
+    policy of each index that ISM manages. `unreadable`: what the account was not permitted to read.
+    """
+
+    definitions: Mapping[ObjectKind, Mapping[str, Body]] = field(default_factory=dict)
+    aliases: Mapping[str, Mapping[str, Body | None]] = field(default_factory=dict)
+    data_streams: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    ism_policies: Mapping[str, str] = field(default_factory=dict)
+    indices: Mapping[str, IndexLinks] = field(default_factory=dict)
+    unreadable: tuple[str, ...] = ()
+
+    def of_kind(self, kind: ObjectKind) -> Mapping[str, Body]:
+        return self.definitions.get(kind, {})
+
+    def members(self, alias: str) -> dict[str, Body | None]:
+        """Return the indices or data streams that have this alias, each with its definition."""
+        return {owner: aliases[alias] for owner, aliases in self.aliases.items() if alias in aliases}

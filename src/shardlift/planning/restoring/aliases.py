@@ -1,0 +1,64 @@
+"""Which saved aliases a restore adds. It never changes where an existing alias writes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
+
+from shardlift.model.cluster_objects import Body, ClusterObjects
+from shardlift.model.restore import Missing
+from shardlift.text.printed import named, request
+from shardlift.text.readable import some
+
+_WRITES = "is_write_index"
+
+
+@dataclass(frozen=True, slots=True)
+class AliasChange:
+    """The actions of one `POST _aliases`."""
+
+    alias: str
+    actions: tuple[Body, ...]
+
+    def as_request(self) -> str:
+        return request("POST _aliases", body={"actions": [*self.actions]})
+
+
+def plan_aliases(
+    restored: Collection[str], saved: ClusterObjects, target: ClusterObjects
+) -> Iterator[AliasChange | Missing]:
+    """Yield a change or an explanation for each saved alias that a restored index or data stream lacks."""
+    lacking: dict[str, dict[str, Body | None]] = {}
+    for owner in restored:
+        for alias, definition in saved.aliases.get(owner, {}).items():
+            if alias not in target.aliases.get(owner, {}):
+                lacking.setdefault(alias, {})[owner] = definition
+    for alias, owners in sorted(lacking.items()):
+        current = target.members(alias)
+        change = AliasChange(alias, tuple(_actions(alias, owners, current)))
+        add = change.as_request()
+        if alias in target.indices or alias in target.data_streams:
+            reason = "an index or data stream has this name; a client may have created it by writing to the alias"
+            yield Missing("alias", alias, reason, f"copy its documents elsewhere and delete it, then {add}")
+        elif current and current.keys().isdisjoint(saved.members(alias)):
+            reason = f"it now points to {some([*map(named, current)])}, so searches could return documents twice"
+            yield Missing("alias", alias, reason, f"to search both, {add}")
+        elif None in owners.values() or None in current.values():
+            reason = "Shardlift's account was not permitted to read its filter, routing and write index"
+            yield Missing("alias", alias, reason, f"add those options if it had any, then {add}")
+        else:
+            yield change
+
+
+def _actions(alias: str, owners: Mapping[str, Body | None], current: Mapping[str, Body | None]) -> Iterator[Body]:
+    members = {owner: definition or {} for owner, definition in current.items()}
+    has_write_index = any(one.get(_WRITES) for one in members.values())
+    if len(members) == 1 and _WRITES not in next(iter(members.values())):
+        # The only index of an alias is its write index, but only until the alias has a second one.
+        ((owner, definition),) = members.items()
+        yield {"add": {"index": owner, "alias": alias, **definition, _WRITES: True}}
+        has_write_index = True
+    for owner, saved in owners.items():
+        yield {
+            "add": {"index": owner, "alias": alias, **(saved or {}), **({_WRITES: False} if has_write_index else {})}
+        }

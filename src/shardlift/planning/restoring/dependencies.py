@@ -1,0 +1,165 @@
+"""Which templates, pipelines, scripts and policies restored indices depend on, and which of them the target lacks."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+
+from shardlift.model.cluster_objects import Body, ClusterObjects, ObjectKind
+from shardlift.planning.restoring.patterns import matches
+
+_SETTINGS = {
+    "index.default_pipeline": ObjectKind.INGEST_PIPELINE,
+    "index.final_pipeline": ObjectKind.INGEST_PIPELINE,
+    "index.search.default_pipeline": ObjectKind.SEARCH_PIPELINE,
+    "index.lifecycle.name": ObjectKind.ILM_POLICY,
+}
+_PIPELINES = (ObjectKind.INGEST_PIPELINE, ObjectKind.SEARCH_PIPELINE)
+# The keys of a legacy template's mappings that are not the name of a type.
+_MAPPING_KEYS = frozenset(
+    {"properties", "dynamic", "dynamic_templates", "enabled", "runtime", "_meta", "_source", "_routing"}
+)
+
+Key = tuple[ObjectKind, str]
+
+
+@dataclass(frozen=True, slots=True)
+class Dependency:
+    """`user`: the index, data stream or object that refers to it. `optional`: that works without it, too."""
+
+    kind: ObjectKind
+    name: str
+    user: str
+    optional: bool = False
+
+    @property
+    def key(self) -> Key:
+        return self.kind, self.name
+
+
+def missing_dependencies(
+    restored: Mapping[str, str], saved: ClusterObjects, target: ClusterObjects
+) -> list[Dependency]:
+    """Return what the restored indices and data streams need, directly or not, and the target lacks.
+
+    `restored`: the new names by the old ones.
+    """
+    todo = [one for old, new in restored.items() for one in _of_restored(old, new, saved, target)]
+    found: dict[Key, Dependency] = {}
+    for one in todo:  # grows meanwhile
+        if one.key not in found:
+            body = target.of_kind(one.kind).get(one.name, saved.of_kind(one.kind).get(one.name, {}))
+            todo += _of_object(one.kind, one.name, body)
+        if one.key not in found or found[one.key].optional:
+            found[one.key] = one
+    return [one for one in found.values() if one.name not in target.of_kind(one.kind)]
+
+
+def absent_objects(saved: ClusterObjects, target: ClusterObjects) -> list[Key]:
+    """Return the saved objects that the target lacks, except those that belong to the engine or a plugin."""
+    return [
+        (kind, name)
+        for kind, bodies in saved.definitions.items()
+        for name, body in bodies.items()
+        if name not in target.of_kind(kind) and not _is_internal(name, body)
+    ]
+
+
+def in_creation_order(keys: Iterable[Key]) -> list[Key]:
+    return sorted(set(keys), key=lambda key: ([*ObjectKind].index(key[0]), key[1]))
+
+
+def creation_body(kind: ObjectKind, body: Body, *, typeless: bool) -> Body:
+    """Return the request body for a saved object. `typeless`: the target has no mapping types."""
+    if kind is ObjectKind.LEGACY_TEMPLATE and typeless:
+        mappings = body.get("mappings", {})
+        typed = len(mappings) == 1 and mappings.keys().isdisjoint(_MAPPING_KEYS)
+        return {**body, "mappings": next(iter(mappings.values()))} if typed else body
+    if kind is ObjectKind.ISM_POLICY and body["policy"].get("ism_template"):
+        # With its original date, the policy would take over existing indices, and might delete them.
+        templates = [
+            {key: one[key] for key in one if key != "last_updated_time"} for one in body["policy"]["ism_template"]
+        ]
+        return {"policy": {**body["policy"], "ism_template": templates}}
+    return body
+
+
+def stream_template(name: str, objects: ClusterObjects) -> str | None:
+    """Return the index template with which a data stream of this name can roll over."""
+    winner = _winning_template(name, objects)
+    return winner if winner and "data_stream" in objects.of_kind(ObjectKind.INDEX_TEMPLATE)[winner] else None
+
+
+def _is_internal(name: str, body: Body) -> bool:
+    patterns = body.get("index_patterns", ())
+    return name.startswith(".") or (bool(patterns) and all(one.startswith(".") for one in patterns))
+
+
+def _of_restored(old: str, new: str, saved: ClusterObjects, target: ClusterObjects) -> Iterator[Dependency]:
+    if new in target.data_streams:
+        if template := stream_template(new, target) or stream_template(new, saved):
+            yield Dependency(ObjectKind.INDEX_TEMPLATE, template, new)
+    elif new in target.indices:
+        yield from _of_settings(target.indices[new].settings, new)
+        if old == new and not any(new in members for members in target.data_streams.values()):
+            # The next index of its series needs them. A template that matches in the target has taken their place.
+            for kind, name in _matching_templates(new, target) or _matching_templates(new, saved):
+                yield Dependency(kind, name, new, optional=True)
+        if old == new and (policy := saved.ism_policies.get(old)):
+            yield Dependency(ObjectKind.ISM_POLICY, policy, new)
+
+
+def _matching_templates(index: str, objects: ClusterObjects) -> list[Key]:
+    """One composable template takes precedence over all legacy templates, which are merged."""
+    if winner := _winning_template(index, objects):
+        return [(ObjectKind.INDEX_TEMPLATE, winner)]
+    return [
+        (ObjectKind.LEGACY_TEMPLATE, name) for name in _matching(index, objects.of_kind(ObjectKind.LEGACY_TEMPLATE))
+    ]
+
+
+def _winning_template(index: str, objects: ClusterObjects) -> str | None:
+    templates = objects.of_kind(ObjectKind.INDEX_TEMPLATE)
+    return max(_matching(index, templates), key=lambda name: templates[name].get("priority", 0), default=None)
+
+
+def _matching(index: str, templates: Mapping[str, Body]) -> list[str]:
+    return [name for name, body in templates.items() if any(matches(one, index) for one in body["index_patterns"])]
+
+
+def _of_settings(settings: Body, user: str, *, optional: Collection[ObjectKind] = ()) -> Iterator[Dependency]:
+    for key, value in _flatten(settings):
+        if (kind := _SETTINGS.get(key)) and value not in {None, "", "_none"}:
+            yield Dependency(kind, str(value), user, kind in optional)
+
+
+def _flatten(settings: Body, prefix: str = "") -> Iterator[tuple[str, object]]:
+    for key, value in settings.items():
+        if isinstance(value, Mapping):
+            yield from _flatten(value, f"{prefix}{key}.")
+        elif not isinstance(value, list):
+            yield prefix + key, value
+
+
+def _of_object(kind: ObjectKind, name: str, body: Body) -> Iterator[Dependency]:
+    if kind in _PIPELINES:
+        yield from _of_processors(body, name)
+        return
+    yield from _of_settings(body.get("template", body).get("settings", {}), name)
+    ignored = body.get("ignore_missing_component_templates", ())
+    for component in body.get("composed_of", ()):
+        yield Dependency(ObjectKind.COMPONENT_TEMPLATE, component, name, component in ignored)
+
+
+def _of_processors(part: object, user: str) -> Iterator[Dependency]:
+    """Processors can be nested in `on_failure` and `foreach`. A name with a placeholder depends on the document."""
+    for inner in part if isinstance(part, list) else ():
+        yield from _of_processors(inner, user)
+    for key, value in part.items() if isinstance(part, Mapping) else ():
+        options = value if isinstance(value, Mapping) else {}
+        if key == "pipeline" and isinstance(name := options.get("name"), str) and "{{" not in name:
+            yield Dependency(ObjectKind.INGEST_PIPELINE, name, user, bool(options.get("ignore_missing_pipeline")))
+        elif key in {"script", "if"} and isinstance(name := options.get("id"), str):
+            yield Dependency(ObjectKind.STORED_SCRIPT, name, user)
+        if key not in {"_meta", "value", "params"}:
+            yield from _of_processors(value, user)

@@ -1,0 +1,125 @@
+"""Whether ILM or ISM would delete a restored index. Both count its age from the original dates."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+
+from shardlift.model.cluster_objects import Body, ClusterObjects, IndexLinks, ObjectKind
+from shardlift.planning.restoring.patterns import matches
+from shardlift.text.printed import request
+
+ILM_POLICY = "index.lifecycle.name"
+# Before OpenSearch 3.4, the first of these has no effect without the second.
+ISM_OFF = {f"index.{prefix}.index_state_management.auto_manage": False for prefix in ("plugins", "opendistro")}
+_GRACE_MS = 24 * 3600 * 1000  # an operator needs time to use the data, or to change the policy
+_AGE = re.compile(r"(\d{1,18})(d|h|m|s|ms|micros|nanos)?")
+_UNIT_MS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1000, "ms": 1}
+
+
+@dataclass(frozen=True, slots=True)
+class Assignment:
+    """The lifecycle policy that applies to a restored index. `deletes`: it would delete the index within a day.
+
+    `attached`: the policy manages the index already.
+    """
+
+    index: str
+    kind: ObjectKind
+    policy: str
+    deletes: bool
+    attached: bool
+
+    def resume_request(self) -> str:
+        if self.kind is ObjectKind.ILM_POLICY:
+            return request("PUT {}/_settings", self.index, body={ILM_POLICY: self.policy})
+        return request("POST _plugins/_ism/add/{}", self.index, body={"policy_id": self.policy})
+
+    def suspend_request(self) -> str:
+        if self.kind is ObjectKind.ILM_POLICY:
+            return request("POST {}/_ilm/remove", self.index)
+        settings = request("PUT {}/_settings", self.index, body=ISM_OFF)
+        return f"{settings}, then {request('POST _plugins/_ism/remove/{}', self.index)}"
+
+
+def find_assignments(
+    restored: Mapping[str, str], saved: ClusterObjects, target: ClusterObjects, now_ms: int
+) -> Iterator[Assignment]:
+    """Yield the policy of each restored index that has one. `restored`: the new names by the old ones."""
+    streams = {index: stream for stream, members in target.data_streams.items() for index in members}
+    for old, new in restored.items():
+        if (index := target.indices.get(new)) is None:
+            continue
+        created_ms = _to_ms(index.settings.get("index.creation_date", "0"))
+        rolled_ms = index.rolled_over_ms or (now_ms if _is_write_index(new, target) else created_ms)
+        if policy := index.settings.get(ILM_POLICY):
+            due_ms = _ilm_deletion_ms(_body(ObjectKind.ILM_POLICY, policy, saved, target), index, created_ms, rolled_ms)
+            yield Assignment(new, ObjectKind.ILM_POLICY, policy, _is_soon(due_ms, now_ms), attached=True)
+        current = target.ism_policies.get(new) or _ism_policy_by_template(streams.get(new, new), created_ms, target)
+        if policy := current or (saved.ism_policies.get(old) if old == new else None):
+            due_ms = _ism_deletion_ms(_body(ObjectKind.ISM_POLICY, policy, saved, target), created_ms, rolled_ms)
+            yield Assignment(new, ObjectKind.ISM_POLICY, policy, _is_soon(due_ms, now_ms), attached=bool(current))
+
+
+def _is_soon(due_ms: int | None, now_ms: int) -> bool:
+    return due_ms is not None and due_ms <= now_ms + _GRACE_MS
+
+
+def _body(kind: ObjectKind, name: str, saved: ClusterObjects, target: ClusterObjects) -> Body:
+    policy: Body = target.of_kind(kind).get(name, saved.of_kind(kind).get(name, {})).get("policy", {})
+    return policy
+
+
+def _is_write_index(index: str, target: ClusterObjects) -> bool:
+    if any(members[-1:] == (index,) for members in target.data_streams.values()):
+        return True
+    return any(
+        (definition or {}).get("is_write_index", len(target.members(alias)) == 1)
+        for alias, definition in target.aliases.get(index, {}).items()
+    )
+
+
+def _ilm_deletion_ms(policy: Body, index: IndexLinks, created_ms: int, rolled_ms: int) -> int | None:
+    phases = policy.get("phases", {})
+    if "delete" not in phases.get("delete", {}).get("actions", {}):
+        return None
+    rolls_over = "rollover" in phases.get("hot", {}).get("actions", {})
+    origin_ms = _to_ms(index.settings.get("index.lifecycle.origination_date", ""))
+    return (origin_ms or (rolled_ms if rolls_over else created_ms)) + _to_ms(phases["delete"].get("min_age", ""))
+
+
+def _ism_policy_by_template(name: str, created_ms: int, target: ClusterObjects) -> str | None:
+    """Return the policy that ISM will attach by itself. It only takes indices that are newer than the template."""
+    candidates = [
+        (template.get("priority", 0), policy)
+        for policy, body in target.of_kind(ObjectKind.ISM_POLICY).items()
+        for template in body["policy"].get("ism_template") or ()
+        if template.get("last_updated_time", 0) < created_ms
+        and any(matches(pattern, name) for pattern in template["index_patterns"])
+    ]
+    return max(candidates)[1] if candidates and not name.startswith(".") else None
+
+
+def _ism_deletion_ms(policy: Body, created_ms: int, rolled_ms: int) -> int | None:
+    """Return when the index can first reach a state that deletes it. Conditions other than age may hold already."""
+    states = {state["name"]: state for state in policy.get("states", ())}
+    reached, todo = {policy.get("default_state", ""): 0}, [policy.get("default_state", "")]
+    for name in todo:  # a state is added again only with an earlier time
+        for transition in states.get(name, {}).get("transitions", ()):
+            conditions, following = transition.get("conditions") or {}, transition["state_name"]
+            since = {"min_index_age": created_ms, "min_rollover_age": rolled_ms}
+            at_ms = max([reached[name], *(since[key] + _to_ms(conditions[key]) for key in since.keys() & conditions)])
+            if following not in reached or at_ms < reached[following]:
+                reached[following] = at_ms
+                todo.append(following)
+    deleting = (
+        name for name, state in states.items() if any("delete" in action for action in state.get("actions", ()))
+    )
+    return min((reached[name] for name in deleting if name in reached), default=None)
+
+
+def _to_ms(value: str) -> int:
+    """Return 0 for anything but a number with an optional time unit."""
+    found = _AGE.fullmatch(value)
+    return int(found[1]) * _UNIT_MS.get(found[2] or "ms", 0) if found else 0

@@ -1,0 +1,48 @@
+"""What an operator must provide after a restore, because Shardlift has no definition for it."""
+
+from __future__ import annotations
+
+from shardlift.model import EngineKind
+from shardlift.model.cluster_objects import ObjectKind
+from shardlift.model.restore import Missing
+from shardlift.planning.restore import RestorePlan
+from shardlift.planning.restoring.dependencies import Dependency
+from shardlift.text.printed import named, request
+
+
+def unknown_object(needed: Dependency) -> Missing:
+    reason = f"{named(needed.user)} refers to it, and Shardlift has no saved definition"
+    create = request("PUT " + needed.kind.path, needed.name)
+    return Missing(needed.kind, needed.name, reason, f"send your definition with {create}")
+
+
+def no_stream_template(stream: str) -> Missing:
+    template = {"index_patterns": [stream], "data_stream": {}, "priority": 500}
+    return Missing(
+        ObjectKind.INDEX_TEMPLATE,
+        stream,
+        f"no index template matches the data stream {named(stream)}, so it cannot roll over",
+        f"add your mappings and settings to {request('PUT _index_template/{}', stream, body=template)}",
+    )
+
+
+def detached(index: str, stream: str, engine: EngineKind) -> Missing:
+    """OpenSearch has no API that adds an index to a data stream."""
+    if engine is EngineKind.ELASTICSEARCH:
+        add = {"add_backing_index": {"data_stream": stream, "index": index}}
+        remedy = request("POST _data_stream/_modify", body={"actions": [add]})
+    else:
+        body = {"source": {"index": index}, "dest": {"index": stream, "op_type": "create"}}
+        remedy = f"copy its documents with {request('POST _reindex', body=body)}"
+    reason = f"it is restored, but no longer part of the data stream {named(stream)}"
+    return Missing("backing_index", index, reason, remedy)
+
+
+def foreign_snapshot(plan: RestorePlan) -> str:
+    """Return the warning for a snapshot without saved objects."""
+    renamed = any(old != new for old, new in plan.indices.items())
+    aliases = "" if plan.aliases or renamed else " Add any missing aliases yourself."
+    return (
+        "Shardlift did not save the templates, pipelines, scripts and aliases of this snapshot, so it cannot restore "
+        f"them individually.{aliases} --global-state restores all templates, pipelines and scripts"
+    )

@@ -1,0 +1,111 @@
+"""Which indices, data streams and feature states of a snapshot a request selects."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+
+from shardlift.errors import UsageError
+from shardlift.model.restore import NO_INDICES, Contents, RestoreOptions
+from shardlift.model.values.names import did_you_mean
+from shardlift.planning.restoring.patterns import matches
+from shardlift.text.printed import named
+from shardlift.text.readable import some
+
+# Names with a dot belong to the engine and its plugins. So do these, which each cluster fills by itself.
+SYSTEM = (".", "ilm-history-", "top_queries-")
+BACKING = (".ds-", ".fs-")  # the engines rename what follows these
+AUDIT_LOG = "security-auditlog-"  # every secured OpenSearch cluster creates one a day
+SECURITY_FEATURE = "security"
+_SECURITY = (".security", ".opendistro_security")
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """`names`: indices and data streams. `streams`: the backing indices of each data stream in the snapshot.
+
+    `left_out`: system indices that only a general pattern matches, and those with users and roles.
+    """
+
+    names: tuple[str, ...]
+    streams: Mapping[str, Sequence[str]]
+    left_out: tuple[str, ...]
+
+
+def select(contents: Contents, wanted: str, saved_streams: Mapping[str, Sequence[str]]) -> Selection:
+    """`wanted`: names and patterns joined by commas. Raises UsageError if it selects nothing, except for NO_INDICES."""
+    streams = {
+        stream: [one for one in contents.indices if _backs(one, stream) or one in saved_streams.get(stream, ())]
+        for stream in contents.data_streams
+    }
+    backing = {index for members in streams.values() for index in members}
+    known = [*(one for one in contents.indices if one not in backing), *streams]
+    matched, explicit = set[str](), set[str]()
+    for word in wanted.split(","):
+        if word.startswith("-"):
+            matched -= {name for name in matched if matches(word[1:], name)}
+            continue
+        names_system = word.startswith(SYSTEM) and not word.startswith(".*")
+        found = {name for name in ([*known, *backing] if names_system else known) if matches(word, name)}
+        if not found and "*" not in word and word not in backing:
+            raise UsageError(
+                f"the snapshot has no index or data stream {named(word)}",
+                field="indices",
+                value=wanted,
+                remedy=f"{did_you_mean(word, known)}it has {some([*map(named, sorted(known))]) or 'none'}",
+            )
+        matched |= found or {word} & backing
+        explicit |= found if names_system else set()
+    matched -= {index for stream in matched & streams.keys() for index in streams[stream]}
+    left_out = {one for one in matched if one.startswith(_SECURITY) or (one.startswith(SYSTEM) and one not in explicit)}
+    if matched == left_out and wanted != NO_INDICES:
+        raise _nothing_selected(wanted, sorted(left_out), contents)
+    return Selection(tuple(sorted(matched - left_out)), streams, tuple(sorted(left_out)))
+
+
+def select_features(contents: Contents, options: RestoreOptions) -> set[str]:
+    """Return the feature states that the options ask for. Raises UsageError if the snapshot lacks something."""
+    if options.global_state and not contents.global_state:
+        raise UsageError(
+            "the snapshot was taken with include_global_state: false",
+            field="global_state",
+            value="true",
+            remedy="choose a different snapshot, or restore without the global state",
+        )
+    for feature in options.feature_states:
+        if feature not in contents.feature_states:
+            raise UsageError(
+                f"the snapshot has no feature state {named(feature)}",
+                field="feature_states",
+                value=feature,
+                remedy=f"it has {some(sorted(contents.feature_states))}"
+                if contents.feature_states
+                else "only Elasticsearch 7.12 and later have feature states; name the system indices instead",
+            )
+    implied = contents.feature_states.keys() - {SECURITY_FEATURE} if options.global_state else set()
+    return set(options.feature_states) or implied
+
+
+def _nothing_selected(wanted: str, left_out: Collection[str], contents: Contents) -> UsageError:
+    names = some([*map(named, left_out)])
+    if not left_out:
+        problem, remedy = "nothing in the snapshot", "name other indices, or choose a different snapshot"
+    elif others := [one for one in left_out if not one.startswith(_SECURITY)]:
+        problem = f"only system indices: {names}"
+        remedy = f"Shardlift restores them only if you name them, such as {named(others[0])}"
+    else:
+        problem = f"only system indices with users and roles: {names}. Shardlift does not restore them as indices"
+        remedy = (
+            f"restore the feature state {SECURITY_FEATURE}"
+            if SECURITY_FEATURE in contents.feature_states
+            else "see `shardlift docs restore#users-and-roles`"
+        )
+    return UsageError(f"{wanted} matches {problem}", field="indices", value=wanted, remedy=remedy)
+
+
+def _backs(index: str, stream: str) -> bool:
+    """Return whether this is an index of the data stream: `.ds-NAME-2026.01.05-000001`, perhaps behind a prefix."""
+    ends = (index.partition(f"{kind[1:]}{stream}-")[2] for kind in BACKING)
+    return any(
+        end.replace(".", "").replace("-", "").isdecimal() and end.count("-") <= end.count(".") // 2 for end in ends
+    )

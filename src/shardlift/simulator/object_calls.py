@@ -1,0 +1,41 @@
+"""The calls of `engine.protocol.Objects` on a simulated cluster. It has aliases, but no templates or pipelines."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from copy import deepcopy
+
+from shardlift.errors import EngineError
+from shardlift.model import EngineKind
+from shardlift.model.cluster_objects import Body, ClusterObjects, IndexLinks, ObjectKind
+from shardlift.simulator.indices import Calling
+
+_REFUSED = 400
+
+
+class SimObjects:
+    """`call` wraps each call."""
+
+    def __init__(self, call: Calling) -> None:
+        self._call = call
+
+    async def read(self, engine: EngineKind) -> ClusterObjects:
+        async with self._call("objects", engine) as world:
+            indices = world.indices.values()
+            return ClusterObjects(
+                aliases={one.name: deepcopy(one.aliases) for one in indices if one.aliases},
+                indices={one.name: IndexLinks(dict(one.settings), one.rolled_over_ms) for one in indices},
+            )
+
+    async def create(self, kind: ObjectKind, name: str, body: Body) -> None:
+        del body
+        raise EngineError(f"a simulated cluster cannot store {kind.path.format(name)}", status=_REFUSED)
+
+    async def update_aliases(self, actions: Sequence[Body]) -> None:
+        async with self._call("update_aliases", effect=True) as world:
+            for definition in (dict(action["add"]) for action in actions):
+                index, alias = definition.pop("index"), definition.pop("alias")
+                world.indices[index].aliases[alias] = definition
+
+    async def set_ism_policy(self, index: str, policy: str | None) -> None:
+        raise EngineError(f"a simulated cluster has no ISM to assign {policy} to {index}", status=_REFUSED)

@@ -1,0 +1,81 @@
+"""The cluster objects that Shardlift saves with each snapshot. They are encrypted, because pipelines can have secrets.
+
+They outlive their cluster: a restore needs them most when that is lost. Losing the master key only loses them, so they
+do not count among the secrets without which Shardlift refuses to start.
+"""
+
+from __future__ import annotations
+
+import base64
+import zlib
+from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import replace
+from datetime import datetime
+
+from sqlalchemy import ColumnElement, and_, delete, insert, select, update
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from shardlift.model import Cluster
+from shardlift.model.cluster_objects import ClusterObjects
+from shardlift.store.codec import from_json, to_json
+from shardlift.store.database import Database
+from shardlift.store.encryption import Encryption, EncryptionError, key_ids
+from shardlift.store.tables import snapshot_objects as table
+
+# A snapshot that is no longer listed may be in a rotated repository, or on a share that is not mounted right now.
+_UNLISTED_MAX = 500
+
+
+class SnapshotObjectStore:
+    """Saved objects by project and snapshot UUID."""
+
+    def __init__(self, database: Database, encryption: Encryption) -> None:
+        self._database = database
+        self._encryption = encryption
+
+    async def save(
+        self, cluster: Cluster, uuid: str, objects: ClusterObjects, at: datetime, listed: Collection[str]
+    ) -> None:
+        """`listed`: the UUIDs of the cluster's other snapshots. Only the newest of the remaining entries are kept."""
+        packed = base64.b64encode(zlib.compress(to_json(replace(objects, indices={})).encode())).decode()
+        own = select(table.c.snapshot_uuid).where(table.c.cluster_id == cluster.id).order_by(table.c.saved_at.desc())
+        async with self._database.write() as connection:
+            self._encryption.prepare(await connection.run_sync(key_ids))
+            unlisted = [one for one in await connection.scalars(own) if one not in listed]
+            for old in (uuid, *unlisted[_UNLISTED_MAX:]):
+                await connection.execute(delete(table).where(_is(cluster.project_id, old)))
+            encrypted = self._encryption.encrypt(packed, _row(cluster.project_id, uuid))
+            row = {"snapshot_uuid": uuid, "cluster_id": cluster.id, "saved_at": at, "encrypted": encrypted}
+            await connection.execute(insert(table).values(project_id=cluster.project_id, **row))
+
+    async def load(self, project_id: str, uuid: str) -> ClusterObjects | None:
+        """Return None if nothing was saved. Raises EncryptionError if the master key cannot decrypt it."""
+        async with self._database.read() as connection:
+            encrypted = await connection.scalar(select(table.c.encrypted).where(_is(project_id, uuid)))
+        if encrypted is None:
+            return None
+        packed = self._encryption.open(encrypted, _row(project_id, uuid))
+        return from_json(ClusterObjects, zlib.decompress(base64.b64decode(packed)).decode())
+
+    async def delete(self, project_id: str, uuid: str) -> None:
+        async with self._database.write() as connection:
+            await connection.execute(delete(table).where(_is(project_id, uuid)))
+
+
+async def reencrypt_snapshot_objects(connection: AsyncConnection, encryption: Encryption) -> None:
+    """Encrypt all entries with the first key of the file, except those whose key is lost."""
+    for project_id, uuid in (await connection.execute(select(table.c.project_id, table.c.snapshot_uuid))).all():
+        encrypted = await connection.scalar(select(table.c.encrypted).where(_is(project_id, uuid)))
+        with suppress(EncryptionError):
+            row = _row(project_id, uuid)
+            renewed = encryption.encrypt(encryption.open(str(encrypted), row), row)
+            await connection.execute(update(table).where(_is(project_id, uuid)).values(encrypted=renewed))
+
+
+def _is(project_id: str, uuid: str) -> ColumnElement[bool]:
+    return and_(table.c.project_id == project_id, table.c.snapshot_uuid == uuid)
+
+
+def _row(project_id: str, uuid: str) -> str:
+    return f"snapshot_objects/{project_id}/{uuid}"

@@ -1,0 +1,175 @@
+"""Completes a restore that the engine has accepted: lifecycle policies, templates, pipelines, scripts and aliases.
+
+Every step first reads what the target has, so a restore without indices (`-*`) can finish an interrupted one. A failure
+here does not fail the restore. It is reported, with its remedy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from http import HTTPStatus
+
+from shardlift.engine.protocol import Engine
+from shardlift.errors import EngineError
+from shardlift.model import Cluster, EngineKind, NodeSeen, Version
+from shardlift.model.cluster_objects import ClusterObjects, ObjectKind, kind_label
+from shardlift.model.restore import NO_INDICES, Contents, Missing, ObjectName, RestoreReport, Suspension
+from shardlift.planning.restore import RestorePlan
+from shardlift.planning.restoring import remedies
+from shardlift.planning.restoring.aliases import plan_aliases
+from shardlift.planning.restoring.dependencies import (
+    Key,
+    absent_objects,
+    creation_body,
+    in_creation_order,
+    missing_dependencies,
+    stream_template,
+)
+from shardlift.planning.restoring.lifecycle import ILM_POLICY, ISM_OFF, Assignment, find_assignments
+from shardlift.planning.restoring.selection import SYSTEM
+from shardlift.store.leases import Lease
+from shardlift.text.printed import command, named
+
+_POLICIES = (ObjectKind.ILM_POLICY, ObjectKind.ISM_POLICY)
+_FIRST_TYPELESS = Version(7, 0, 0)
+
+
+@dataclass
+class Completion:
+    """`saved`: None for a snapshot that Shardlift did not take. `oldest`: the target's oldest node."""
+
+    engine: Engine
+    lease: Lease
+    target: Cluster
+    snapshot: str
+    saved: ClusterObjects | None
+    oldest: NodeSeen
+    _created: list[ObjectName] = field(default_factory=list)
+    _missing: list[Missing] = field(default_factory=list)
+    _suspended: list[Suspension] = field(default_factory=list)
+
+    async def run(self, plan: RestorePlan, contents: Contents, now: datetime, *, everything: bool) -> RestoreReport:
+        """`everything`: create all missing objects, not only those that the restored indices need."""
+        saved = self.saved or ClusterObjects()
+        try:
+            current = await self.engine.objects.read(self.oldest.engine)
+            restored, fresh = await self._find_restored(plan, contents, current)
+        except EngineError as error:
+            unchecked = f"cannot check templates, pipelines, policies and aliases: {error.message}"
+            return RestoreReport(warnings=(f"{unchecked}. Run `{self._resume_command()}`",))
+        assignments = [*find_assignments(fresh, saved, current, int(now.timestamp() * 1000))]
+        unsafe = {(one.kind, one.policy) for one in assignments if one.deletes and not await self._suspend(one)}
+        needed, absent = missing_dependencies(restored, saved, current), absent_objects(saved, current)
+        known = [one.key for one in needed if one.name in saved.of_kind(one.kind)]
+        for key in (wanted := in_creation_order([*known, *(absent if everything else ())])):
+            await self._create(key, saved, current, would_delete=key in unsafe)
+        failed = {(one.kind, one.name) for one in self._missing}
+        for one in assignments:
+            if not (one.attached or one.deletes or (one.kind, one.policy) in failed):
+                await self._attach(one)
+        self._missing += [remedies.unknown_object(one) for one in needed if one.key not in known and not one.optional]
+        for stream in restored.values():
+            if stream in current.data_streams and not (
+                stream_template(stream, current) or stream_template(stream, saved)
+            ):
+                self._missing.append(remedies.no_stream_template(stream))
+        self._missing += [
+            remedies.detached(index, stream, self.oldest.engine) for index, stream in plan.detached.items()
+        ]
+        await self._add_aliases([old for old, new in restored.items() if old == new], saved, current)
+        return RestoreReport(
+            created=tuple(self._created),
+            missing=tuple(self._missing),
+            not_needed=tuple(ObjectName(*key) for key in in_creation_order({*absent} - {*wanted})),
+            suspended=tuple(self._suspended),
+            warnings=tuple(self._warnings(plan, saved, current)),
+        )
+
+    async def _find_restored(
+        self, plan: RestorePlan, contents: Contents, current: ClusterObjects
+    ) -> tuple[Mapping[str, str], Mapping[str, str]]:
+        """Return the indices and data streams to complete, and the indices whose documents come from the snapshot."""
+        if plan.names:
+            indices = {old: new for old, new in plan.indices.items() if old in plan.names}
+            streams = {name: name for name, members in current.data_streams.items() if {*members} & {*indices.values()}}
+            return indices | streams | dict(plan.streams), indices
+        existing = {*contents.indices, *contents.data_streams} & {*current.indices, *current.data_streams}
+        backing = {index for members in current.data_streams.values() for index in members}
+        own = {name: name for name in sorted(existing) if name in backing or not name.startswith(SYSTEM)}
+        seen = await self.engine.restores.seen()
+        return own, {one.index: one.index for one in seen.restored if one.snapshot == self.snapshot}
+
+    async def _suspend(self, one: Assignment) -> bool:
+        """Return whether the policy can no longer delete the index."""
+
+        async def suspend() -> None:
+            if one.kind is ObjectKind.ILM_POLICY:
+                await self.engine.indices.put_settings(one.index, {ILM_POLICY: None})
+            elif one.attached:
+                await self.engine.indices.put_settings(one.index, ISM_OFF)
+                await self.engine.objects.set_ism_policy(one.index, None)
+
+        if error := await self._attempt(suspend()):
+            reason = f"the {kind_label(one.kind)} {named(one.policy)} is about to delete it: {error.message}"
+            self._missing.insert(0, Missing("lifecycle_suspension", one.index, reason, f"now {one.suspend_request()}"))
+            return False
+        self._suspended.append(Suspension(one.index, one.policy, one.resume_request()))
+        return True
+
+    async def _create(self, key: Key, saved: ClusterObjects, current: ClusterObjects, *, would_delete: bool) -> None:
+        kind, name = key
+        if kind in _POLICIES and (would_delete or current.unreadable):
+            # A policy runs with the permissions of its author, and these are evidently too few.
+            reason = "Shardlift's account is not permitted to manage the policy's indices"
+            self._missing.append(Missing(kind, name, reason, self._remedy(HTTPStatus.FORBIDDEN)))
+            return
+        typeless = self.oldest.engine is EngineKind.OPENSEARCH or self.oldest.version >= _FIRST_TYPELESS
+        body = creation_body(kind, saved.of_kind(kind)[name], typeless=typeless)
+        if error := await self._attempt(self.engine.objects.create(kind, name, body)):
+            self._missing.append(Missing(kind, name, error.message, self._remedy(error.status)))
+        else:
+            self._created.append(ObjectName(kind, name))
+
+    async def _attach(self, one: Assignment) -> None:
+        if error := await self._attempt(self.engine.objects.set_ism_policy(one.index, one.policy)):
+            self._missing.append(Missing("ism_assignment", one.index, error.message, one.resume_request()))
+
+    async def _add_aliases(self, owners: list[str], saved: ClusterObjects, current: ClusterObjects) -> None:
+        for change in plan_aliases(owners, saved, current):
+            if isinstance(change, Missing):
+                self._missing.append(change)
+            elif error := await self._attempt(self.engine.objects.update_aliases(change.actions)):
+                self._missing.append(Missing("alias", change.alias, error.message, change.as_request()))
+            else:
+                self._created.append(ObjectName("alias", change.alias))
+
+    async def _attempt(self, change: Awaitable[None]) -> EngineError | None:
+        self.lease.check()
+        try:
+            await change
+        except EngineError as error:
+            return error
+        return None
+
+    def _warnings(self, plan: RestorePlan, saved: ClusterObjects, current: ClusterObjects) -> list[str]:
+        found = []
+        if self.saved is None and not plan.global_state:
+            found.append(remedies.foreign_snapshot(plan))
+        # Aliases report their own problems.
+        if skipped := [one for one in saved.unreadable if "ISM" in one]:
+            found.append(f"Shardlift's account could not read the {' and '.join(skipped)} when it took this snapshot")
+        if any("ISM" in one for one in current.unreadable):
+            found.append(
+                f"cannot check whether ISM will delete the restored indices; {self._remedy(HTTPStatus.FORBIDDEN)}"
+            )
+        return found
+
+    def _remedy(self, status: int | None) -> str:
+        roles = command("shardlift cluster role {} --upgrade", self.oldest.engine)
+        first = f"add the role shardlift_restore from `{roles}`" if status == HTTPStatus.FORBIDDEN else "fix the cause"
+        return f"{first}, then run `{self._resume_command()}`"
+
+    def _resume_command(self) -> str:
+        return command("shardlift snapshot restore {} {} --indices {}", self.target.name, self.snapshot, NO_INDICES)

@@ -1,0 +1,172 @@
+"""Safeguards for a restore that replaces something: confirmation, safety snapshot, and closing instead of deleting."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import secrets
+from collections import Counter
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from http import HTTPStatus
+
+from shardlift.access.rights import Right, require
+from shardlift.engine.protocol import Engine
+from shardlift.errors import BusyError, EngineError, RefusedError, ShardliftError, UsageError
+from shardlift.model import Cluster, SnapshotState
+from shardlift.model.restore import NameKind
+from shardlift.planning.restore import RestorePlan, describe_overwrite
+from shardlift.planning.restoring.selection import AUDIT_LOG, SECURITY_FEATURE, SYSTEM
+from shardlift.store.leases import Lease
+from shardlift.store.snapshots import Note
+from shardlift.system.clock import Clock
+from shardlift.text.printed import command, named, request
+from shardlift.text.readable import some
+from shardlift.work.admission import Patience
+from shardlift.work.snapshots import NoRepositoryError, Snapshots, own_snapshot
+
+_POLL_S = 0.5
+_LOGIN_TIMEOUT_S = 60.0
+_SNAPSHOT_TIMEOUT_S = 1500.0  # less than the command line waits for a response
+# Failures that mean that the shard was lost before. Others, such as a full repository, would lose it now.
+_UNREADABLE = re.compile("not allocated|hasn't been started|corrupt|checksum", re.IGNORECASE)
+
+
+@dataclass(frozen=True)
+class Overwrite:
+    """`taken` and `streams`: the target's names and data streams before the restore."""
+
+    snapshots: Snapshots
+    clock: Clock
+    engine: Engine
+    lease: Lease
+    target: Cluster
+    plan: RestorePlan
+    taken: Mapping[str, NameKind]
+    streams: Mapping[str, Sequence[str]]
+
+    async def prepare(self, confirm: str, patience: Patience | None) -> str | None:
+        """Check the confirmation, then snapshot what will be replaced. Return the snapshot's name, if there is one."""
+        if not self.plan.overwrites:
+            return None
+        require(Right.OVERWRITE)
+        if confirm != self.target.name:
+            raise UsageError(
+                describe_overwrite(self.plan, self.target.name),
+                field="confirm",
+                value=confirm or None,
+                remedy=f'send "confirm": "{self.target.name}"',
+            )
+        if not (indices := await self._readable_indices()) and not self.plan.feature_states:
+            return None
+        name = f"before-restore-{self.clock.now():%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
+        try:
+            note = Note("Taken before a restore replaced these indices or the global state")
+            await self.snapshots.create_partial(self.lease, self.target, name, note, indices)
+        except NoRepositoryError as error:
+            if self._is_new_cluster():
+                return None
+            raise RefusedError(f"cannot take the safety snapshot: {error.message}", remedy=error.remedy) from None
+        except EngineError as error:
+            raise self._refusal("take the safety snapshot", error) from None
+        await self._wait_for(name, patience)
+        return name
+
+    async def _readable_indices(self) -> list[str]:
+        """Return the indices for the safety snapshot.
+
+        On Elasticsearch 6.8, a snapshot never ends if none of its indices has a primary. Older releases also do not
+        list a snapshot without indices, so one of the global state gets the index with the fewest shards.
+        """
+        copies = await self.engine.shards()
+        if closed := sorted({*self.plan.replaced} - {copy.index for copy in copies}):
+            raise RefusedError(
+                f"this release cannot take a safety snapshot of the closed index {named(closed[0])}",
+                remedy=f"open it first: {request('POST {}/_open', closed[0])}",
+            )
+        primaries = Counter(copy.index for copy in copies if copy.primary and copy.node is not None)
+        readable = [index for index in self.plan.replaced if index in primaries]
+        if readable or not self.plan.global_state:
+            return readable
+        return sorted((one for one in primaries if not one.startswith(".")), key=primaries.__getitem__)[:1]
+
+    @asynccontextmanager
+    async def closed(self) -> AsyncIterator[None]:
+        """Close the indices to replace. Reopen them after an error."""
+        closed: list[str] = []
+        try:
+            for index in (one for one in self.plan.replaced if self.taken[one] is NameKind.INDEX):
+                await self._close(index, closed)
+            yield
+        except ShardliftError as error:
+            if stuck := [index for index in closed if not await self._reopen(index)]:
+                error.remedy = f"{some([*map(named, stuck)])} may still be closed: {request('POST {}/_open', stuck[0])}"
+            raise
+
+    async def wait_for_login(self) -> None:
+        """Wait a minute at most. While the security index is being restored, the cluster rejects its native users."""
+        end_s = self.clock.elapsed_s() + _LOGIN_TIMEOUT_S
+        while SECURITY_FEATURE in self.plan.feature_states and self.clock.elapsed_s() < end_s:
+            with suppress(EngineError):
+                restored = (await self.engine.restores.seen()).restored
+                if not any(one.left for one in restored if one.index.startswith(".security")):
+                    return
+            await self.clock.sleep(_POLL_S)
+
+    async def _close(self, index: str, closed: list[str]) -> None:
+        self.lease.check()
+        try:
+            for stream in (name for name, members in self.streams.items() if members[-1] == index):
+                await self.engine.indices.rollover(stream, index)  # the engine cannot close a write index
+            closed.append(index)
+            await self.engine.restores.set_closed(index, closed=True)
+        except EngineError as error:
+            if not error.may_pass and index in closed:
+                closed.remove(index)
+            raise self._refusal(f"close {named(index)}", error) from None
+
+    async def _reopen(self, index: str) -> bool:
+        try:
+            await self.engine.restores.set_closed(index, closed=False)
+        except EngineError:
+            return False
+        return True
+
+    async def _wait_for(self, name: str, patience: Patience | None) -> None:
+        left_s = _SNAPSHOT_TIMEOUT_S if patience is None else patience.until - asyncio.get_running_loop().time()
+        end_s, listing = self.clock.elapsed_s() + left_s, command("shardlift snapshot list {}", self.target.name)
+        repository, snapshot = await own_snapshot(self.target, self.engine, name)
+        while snapshot.state is SnapshotState.RUNNING:
+            if self.clock.elapsed_s() > end_s:
+                raise BusyError(
+                    f"the safety snapshot {name} is still running, so nothing was replaced",
+                    remedy=f"repeat the restore once `{listing}` shows its end; the next one copies only changes",
+                )
+            await self.clock.sleep(_POLL_S)
+            repository, snapshot = await own_snapshot(self.target, self.engine, name)
+        failures = (await self.engine.restores.contents(repository, name)).failures
+        problems = [one for one in failures if not _UNREADABLE.search(one)]
+        if problems or (snapshot.state is SnapshotState.FAILED and not failures):
+            raise RefusedError(
+                f"the safety snapshot {name} failed, so nothing was replaced: {some(problems) or snapshot.state}",
+                remedy="fix the cause, and repeat the restore; or restore under new names with --rename 'restored-*'",
+            )
+        if patience is not None:
+            await patience.require_client()
+
+    def _is_new_cluster(self) -> bool:
+        """Return whether it has no user data. Such a cluster often has only a read-only repository."""
+        names = [name for name, kind in self.taken.items() if kind is not NameKind.ALIAS]
+        return not self.plan.replaced and all(name.startswith((*SYSTEM, AUDIT_LOG)) for name in names)
+
+    def _refusal(self, action: str, error: EngineError) -> ShardliftError:
+        if error.may_pass:
+            return error
+        roles = command("shardlift cluster role {} --upgrade", self.target.engine)
+        return RefusedError(
+            f"cannot {action}, so nothing was replaced: {error.message}",
+            remedy=f"give Shardlift's account the role shardlift_restore, which `{roles}` prints"
+            if error.status == HTTPStatus.FORBIDDEN
+            else "fix the cause; or restore under new names with --rename 'restored-*'",
+        )

@@ -1,0 +1,271 @@
+"""After a restore, the application works. Secured nodes with all modules, and the roles that `cluster role` prints."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from tests.engine import secured
+from tests.engine.application import EVENTS, PRODUCTS, USER
+from tests.engine.full_distribution import ELASTICSEARCH_6, OPENSEARCH_2
+from tests.engine.restoring import Site, open_site
+from tests.support.api.running_server import until
+
+pytestmark = pytest.mark.timeout(900)
+
+OpenSite = Callable[..., AbstractContextManager[Site]]
+_OLD_ROLES = {"opensearch": ("shardlift", "shardlift_way_back"), "elasticsearch": ("shardlift",)}
+
+
+@pytest.fixture
+def site_of(shardlift, monkeypatch: pytest.MonkeyPatch) -> Iterator[OpenSite]:
+    with tempfile.TemporaryDirectory(prefix="shardlift-backups-") as directory:
+        Path(directory).chmod(0o777)
+        yield partial(open_site, backups=Path(directory), tools=(shardlift, monkeypatch))
+
+
+def names(objects: list[dict[str, str]]) -> set[str]:
+    return {f"{one['kind']} {one['name']}" for one in objects}
+
+
+def send(site: Site, request: str) -> None:
+    """Send the last request in a printed remedy."""
+    start = max(request.rfind(f"{method} ") for method in ("PUT", "POST"))
+    method, path, *body = request[start:].split(" ", 2)
+    site.app.admin(f"{method} {path}", json.loads(body[0]) if body else None)
+
+
+def damage(site: Site, index: str) -> None:
+    """Delete the index's files while its node is stopped."""
+    (node,) = site.cluster.nodes
+    uuid = site.app.admin(f"GET {index}/_settings")[index]["settings"]["index"]["uuid"]
+    secured.stop(node)
+    (shard,) = (node.home / "data").glob(f"**/indices/{uuid}/0")
+    shutil.rmtree(shard)
+    secured.start(node)
+    secured._wait(site.cluster, "/_cluster/health/orders-*?wait_for_status=green&wait_for_no_initializing_shards=true")
+
+
+@pytest.mark.parametrize("reference", [OPENSEARCH_2, ELASTICSEARCH_6])
+def test_a_new_cluster_gets_the_whole_application(site_of: OpenSite, reference: str) -> None:
+    with site_of(reference, "lost") as site:
+        site.app.install()
+        assert "warning" not in site.run("snapshot", "create", "lost", "--name", "saved")
+        orders = site.app.count("orders")
+    with site_of(reference, "fresh", readonly=True) as site:
+        result = site.restore("--json")
+        assert (result["missing"], result["warnings"], result["suspended"], result["aliases"]) == ([], [], [], True)
+        assert {"stored_script by-brand", "ingest_pipeline prices", "legacy_template orders"} <= names(
+            result["created"]
+        )
+        assert site.cluster.call("GET", "/products/_search", login=USER).status_code == 401, "users are not restored"
+        site.app.add_user()
+        assert site.app.count("orders") == orders
+        site.app.check()
+
+
+def test_deleted_indices_return_with_only_what_they_need(site_of: OpenSite) -> None:
+    with site_of(OPENSEARCH_2, "shop") as site:
+        app = site.app
+        app.install()
+        app.admin("PUT .kibana_3", {"aliases": {".kibana": {}}})
+        site.run("snapshot", "create", "shop", "--name", "saved")
+        app.check()  # rolls over again
+        for path in (f"{PRODUCTS},orders-000002,.kibana_3", "_data_stream/events", "_index_template/events"):
+            app.admin(f"DELETE {path}")
+        for path in ("_ingest/pipeline/p*", "_scripts/add-tax", "_scripts/rank", "_search/pipeline/listed"):
+            app.admin(f"DELETE {path}")
+
+        renamed = site.restore("--indices", EVENTS, "--rename", "old-*", "--json")
+        assert (names(renamed["missing"]), renamed["created"]) == ({"index_template old-events"}, [])
+        send(site, renamed["missing"][0]["remedy"])
+        app.admin("POST old-events/_rollover")
+
+        result = site.restore("--indices", f"{PRODUCTS},orders-000002", "--json")
+        pipelines = {"ingest_pipeline products", "ingest_pipeline prices", "search_pipeline listed"}
+        aliases = {"alias products", "alias cheap", "alias orders"}
+        assert names(result["created"]) == {"stored_script add-tax", *pipelines, *aliases}
+        assert names(result["not_needed"]) == {"stored_script rank", "index_template events"}
+        writers = {name: one["aliases"]["orders"] for name, one in app.admin("GET _alias/orders").items()}
+        assert [name for name, one in writers.items() if one["is_write_index"]] == ["orders-000003"]
+
+        assert "Created index template events" in site.restore("--indices", EVENTS)
+        assert "Created stored script rank" in site.restore("--indices", "-*")
+        assert "Aliases as in the snapshot" in site.restore("--indices", ".kibana*")
+        app.admin("GET .kibana")
+        app.check()
+
+        app.admin("DELETE _ingest/pipeline/prices")
+        app.admin("PUT _snapshot/backups/foreign?wait_for_completion=true")
+        app.admin(f"DELETE {PRODUCTS}")
+        printed = site.restore("--indices", PRODUCTS, snapshot="foreign")
+        assert "Action required" in printed
+        assert "PUT _ingest/pipeline/prices" in printed
+        app.admin("PUT _ingest/pipeline/prices", {"processors": []})
+        app.admin(f"PUT {PRODUCTS}/_doc/works", {"brand": "A", "price": 1})
+        assert "Add any missing aliases yourself" in printed
+        refused = site.restore("--indices", "-*", "--global-state", "--yes", snapshot="foreign", code=3)
+        assert "allows only its admin certificate" in refused
+
+
+@pytest.mark.parametrize("reference", [OPENSEARCH_2, ELASTICSEARCH_6])
+def test_a_damaged_index_is_replaced_after_a_safety_snapshot(site_of: OpenSite, reference: str) -> None:
+    with site_of(reference, "shop") as site:
+        app = site.app
+        app.install()
+        site.run("snapshot", "create", "shop", "--name", "saved")
+        app.user("PUT products/_doc/late?refresh=true", {"brand": "Late", "price": 5000})
+        assert "--replace" in site.restore("--indices", PRODUCTS, code=3)
+        assert f"the documents in {PRODUCTS}" in site.restore("--indices", PRODUCTS, "--replace", code=2)
+
+        result = site.restore("--indices", PRODUCTS, "--replace", "--yes", "--json")
+        assert site.cluster.call("GET", "/products/_doc/late").status_code == 404
+        site.restore("--rename", "before-*", snapshot=result["safety_snapshot"])
+        app.admin(f"GET before-{PRODUCTS}/_doc/late")
+
+        damage(site, PRODUCTS)
+        assert site.restore("--indices", PRODUCTS, "--replace", "--yes", "--json")["status"] == "SUCCESS"
+        app.check()
+
+        app.admin("DELETE orders-000001")
+        app.admin("PUT orders-000001", {"settings": {"number_of_shards": 2}})
+        assert "shards" in site.restore("--indices", "orders-000001", "--replace", "--yes", code=3)
+        app.admin("PUT orders-000001/_doc/reopened", {})
+
+        if site.engine == "elasticsearch":
+            app.admin(f"POST {PRODUCTS}/_close")
+            send(site, site.restore("--indices", PRODUCTS, "--replace", "--yes", "--json", code=3)["remedy"])
+            site.restore("--indices", PRODUCTS, "--replace", "--yes")
+            app.admin("DELETE _scripts/rank")
+            result = site.restore("--indices", "-*", "--global-state", "--yes", "--json")
+            assert "stored_script rank" not in names(result["created"]), "the engine has restored it"
+            assert result["safety_snapshot"] in site.run("snapshot", "list", "shop")
+            app.check()
+
+
+def test_backing_indices_are_replaced_inside_their_data_stream(site_of: OpenSite) -> None:
+    first, second = f".ds-{EVENTS}-000001", f".ds-{EVENTS}-000002"
+    with site_of(OPENSEARCH_2, "shop") as site:
+        app = site.app
+        app.install()
+        app.check()
+        site.run("snapshot", "create", "shop", "--name", "saved")
+        damage(site, second)
+        site.restore("--indices", second, "--replace", "--yes")
+        assert app.count(EVENTS) == 2
+
+        damage(site, f".ds-{EVENTS}-000003")  # the write index
+        app.admin(f"DELETE {second}")
+        result = site.restore("--indices", EVENTS, "--replace", "--yes", "--json")
+        assert (first in result["replaced"], names(result["missing"])) == (True, {f"backing_index {second}"})
+        send(site, result["missing"][0]["remedy"])
+        app.admin(f"POST {EVENTS}/_refresh")
+        assert app.count(EVENTS) == 2
+        app.check()
+
+
+def test_ilm_is_suspended_only_where_it_would_delete(site_of: OpenSite) -> None:
+    with site_of(ELASTICSEARCH_6, "shop") as site:
+        app = site.app
+        app.install()
+
+        def delete_after(age: str) -> None:
+            phases = {"delete": {"min_age": age, "actions": {"delete": {}}}}
+            app.admin("PUT _ilm/policy/short", {"policy": {"phases": phases}})
+
+        def exists() -> bool:
+            return site.cluster.call("HEAD", "/expired").is_success
+
+        delete_after("1d")
+        app.admin("PUT expired", {"settings": {"lifecycle.name": "short", "number_of_replicas": 0}})
+        site.run("snapshot", "create", "shop", "--name", "saved")
+        delete_after("1s")
+        until(exists, lambda found: not found)
+        app.admin("DELETE orders-000001")
+        app.admin("PUT _cluster/settings", {"transient": {"indices.lifecycle.poll_interval": "10m"}})  # the default
+
+        site.use_roles("shardlift")
+        (unprotected,) = site.restore("--indices", "expired", "--rename", "copy", "--json")["missing"]
+        send(site, unprotected["remedy"])
+        site.use_roles("shardlift", "shardlift_restore")
+        result = site.restore("--indices", "expired,orders-000001", "--json")
+
+        (suspended,) = result["suspended"]
+        assert (suspended["index"], suspended["policy"]) == ("expired", "short")
+        assert app.admin("GET orders-000001/_ilm/explain")["indices"]["orders-000001"]["managed"]
+        app.admin("PUT _cluster/settings", {"transient": {"indices.lifecycle.poll_interval": None}})
+        app.admin("PUT witness", {"settings": {"lifecycle.name": "short"}})
+        until(lambda: site.cluster.call("HEAD", "/witness").status_code, lambda status: status == 404)
+        assert (exists(), site.cluster.call("HEAD", "/copy").is_success) == (True, True)
+        send(site, suspended["resume"])
+        until(exists, lambda found: not found)
+
+
+@pytest.mark.parametrize("reference", [OPENSEARCH_2, ELASTICSEARCH_6])
+def test_without_the_new_role_a_restore_succeeds_and_reports_what_it_skipped(site_of: OpenSite, reference: str) -> None:
+    with site_of(reference, "shop") as site:
+        app, old = site.app, _OLD_ROLES[site.engine]
+        app.install()
+        site.run("snapshot", "create", "shop", "--name", "saved")
+        site.use_roles(*old)
+        if site.engine == "elasticsearch":  # on OpenSearch, these roles never allowed a snapshot
+            assert "could not save the alias definitions" in site.run("snapshot", "create", "shop", "--name", "later")
+        for path in (f"{PRODUCTS},orders-000001", "_ingest/pipeline/prices"):
+            app.admin(f"DELETE {path}")
+
+        assert "Aliases as in the snapshot" in site.restore("--indices", PRODUCTS)
+        missing = site.restore("--indices", "orders-000001", "--json")["missing"]
+        (alias,) = (one for one in missing if one["kind"] == "alias")
+        send(site, alias["remedy"])
+        assert app.admin("GET _alias/orders")["orders-000002"]["aliases"]["orders"] == {"is_write_index": True}
+        assert "shardlift_restore" in site.restore("--indices", PRODUCTS, "--replace", "--yes", code=3)
+
+        site.use_roles(*old, "shardlift_restore")
+        assert site.restore("--indices", "-*", "--json")["missing"] == []
+        app.check()
+
+
+def test_feature_states_are_restored_only_on_request(site_of: OpenSite) -> None:
+    """The test archive has no Kibana module, so `tasks` stands in for the feature `kibana`."""
+    with site_of("elasticsearch:8.19.21", "shop") as site:
+        admin = site.app.admin
+
+        def has_user() -> bool:
+            return site.cluster.call("GET", "/_security/user/early").is_success
+
+        admin("PUT _security/user/early", {"password": "Early-horse-1", "roles": []})
+        admin("PUT _ingest/pipeline/empty", {"processors": [], "description": "saved"})
+        admin("PUT books", {"settings": {"number_of_replicas": 0}})
+        task = admin("POST books/_forcemerge?wait_for_completion=false")["task"]
+        until(lambda: site.cluster.call("HEAD", "/.tasks").is_success, bool)
+        admin(f"GET _tasks/{task}?wait_for_completion=true")
+        admin("PUT _snapshot/backups/saved?wait_for_completion=true")
+        admin("DELETE _security/user/early")
+        admin("PUT _ingest/pipeline/empty", {"processors": [], "description": "changed"})
+
+        assert "--replace" in site.restore("--indices", ".tasks", code=3)
+        assert site.restore("--indices", ".tasks", "--replace", "--yes", "--json")["feature_states"] == ["tasks"]
+        assert "feature state security" in site.restore("--indices", ".security-7", code=2)
+        assert "persistent cluster settings" in site.restore("--indices", "-*", "--global-state", code=2)
+
+        result = site.restore("--indices", "-*", "--global-state", "--yes", "--json")
+        assert (result["feature_states"], has_user()) == (["tasks"], False)
+        assert admin("GET _ingest/pipeline/empty")["empty"]["description"] == "saved"
+
+        site.restore("--indices", "-*", "--feature-states", "security", "--yes")
+        until(has_user, bool)
+
+
+def test_a_check_reads_the_deprecations_of_elasticsearch_6(site_of: OpenSite) -> None:
+    with site_of(ELASTICSEARCH_6, "shop") as site:
+        findings = site.shardlift("check", "shop", "--to", "elasticsearch:7.17.29", "--downtime", "--json")[1][
+            "findings"
+        ]
+    assert any("TLS v1.0" in one["reason"] for one in findings if one["rule"] == "deprecations_resolved"), findings

@@ -1,0 +1,144 @@
+"""ILM and ISM after a restore. No build of ISM is available, so `FakeIsm` responds as its source code does."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from shardlift.engine import cluster_objects
+from shardlift.engine.calls import Call
+from shardlift.engine.cluster_objects import RestObjects
+from shardlift.errors import EngineError
+from shardlift.model import EngineKind
+from shardlift.model.cluster_objects import ClusterObjects, IndexLinks, ObjectKind
+from shardlift.model.restore import Contents, RestoreReport
+from shardlift.planning.restore import RestorePlan
+from shardlift.planning.restoring.lifecycle import find_assignments
+from shardlift.work.restore_completion import Completion
+from tests.support.clusters.observations import CLUSTER, member
+
+DAY_MS = 86_400_000
+NOW_MS = 1000 * DAY_MS
+AGES = {"logs-old": 40, "logs-young": 3}
+
+
+def ism_policy(*conditions: dict[str, object]) -> dict[str, Any]:
+    """Return a chain of states that ends with a deletion."""
+    states = [
+        {"name": f"s{at}", "actions": [], "transitions": [{"state_name": f"s{at + 1}", "conditions": condition}]}
+        for at, condition in enumerate(conditions)
+    ]
+    states.append({"name": f"s{len(states)}", "actions": [{"retry": {"count": 3}, "delete": {}}], "transitions": []})
+    template = {"index_patterns": ["logs-*"], "priority": 0, "last_updated_time": DAY_MS}
+    return {"policy_id": "keep", "default_state": "s0", "states": states, "ism_template": [template]}
+
+
+@dataclass
+class FakeIsm:
+    policies: dict[str, Any] = field(default_factory=dict)
+    managed: dict[str, str] = field(default_factory=dict)
+    settings: dict[str, Any] = field(default_factory=dict)
+    forbidden: bool = False
+
+    async def ask(self, call: Call, read: Callable[[Any], Any]) -> Any:
+        if call is cluster_objects.STATE:
+            created = {name: {"index.creation_date": str(NOW_MS - days * DAY_MS)} for name, days in AGES.items()}
+            return read({"metadata": {"indices": {name: {"settings": one} for name, one in created.items()}}})
+        if self.forbidden:
+            raise EngineError("no permissions", status=403)
+        return read({} if call.path == "/_alias" else self._respond(call, *call.path.split("/")[3:]))
+
+    def _respond(self, call: Call, action: str, name: str = "") -> Any:
+        if action == "policies" and name:
+            assert call.body.keys() == {"policy"}
+            self.policies[name] = call.body["policy"]
+            return {"_id": name, "_version": 1, "policy": {"policy": self.policies[name]}}
+        if action == "policies":
+            found = [
+                {"_id": key, "_seq_no": 0, "_primary_term": 1, "policy": one} for key, one in self.policies.items()
+            ]
+            return {"policies": found, "total_policies": len(found)}
+        if action == "explain":
+            found = {key: {"index": key, "policy_id": one, "enabled": True} for key, one in self.managed.items()}
+            return found | {"total_managed_indices": len(found)}
+        failed = []
+        if action == "add":
+            self.managed[name] = call.body["policy_id"]
+        elif self.managed.pop(name, None) is None:
+            failed = [{"index_name": name, "index_uuid": "u", "reason": "This index does not have a policy to remove"}]
+        return {"updated_indices": 1 - len(failed), "failures": bool(failed), "failed_indices": failed}
+
+    async def put_settings(self, name: str, settings: dict[str, object]) -> None:
+        self.settings[name] = settings
+
+    @property
+    def objects(self) -> RestObjects:
+        async def has_hidden_indices() -> bool:
+            return True
+
+        return RestObjects(self.ask, has_hidden_indices)
+
+
+async def restore_into(target: FakeIsm) -> RestoreReport:
+    source = FakeIsm({"keep": ism_policy({"min_index_age": "30d"})}, dict.fromkeys(AGES, "keep"))
+    saved = await source.objects.read(EngineKind.OPENSEARCH)
+    engine, lease = SimpleNamespace(objects=target.objects, indices=target), SimpleNamespace(check=lambda: None)
+    plan = RestorePlan(tuple(AGES), {name: name for name in AGES}, aliases=True, bytes=None, left_out=())
+    completion = Completion(engine, lease, CLUSTER, "saved", saved, member("data-1-1"))
+    return await completion.run(plan, Contents(()), datetime.fromtimestamp(NOW_MS / 1000, UTC), everything=False)
+
+
+async def test_a_recreated_ism_policy_manages_only_the_indices_that_it_would_keep() -> None:
+    target = FakeIsm()
+    report = await restore_into(target)
+    assert target.policies["keep"]["ism_template"] == [{"index_patterns": ["logs-*"], "priority": 0}]
+    assert target.managed == {"logs-young": "keep"}
+    assert [one.resume for one in report.suspended] == ['POST _plugins/_ism/add/logs-old {"policy_id": "keep"}']
+
+
+@pytest.mark.parametrize("managed", [{}, {"logs-old": "keep"}], ids=["before-the-sweep", "after-the-sweep"])
+async def test_an_existing_ism_template_does_not_get_an_expired_index(managed: dict[str, str]) -> None:
+    target = FakeIsm({"keep": ism_policy({"min_index_age": "30d"})}, managed)
+    report = await restore_into(target)
+    assert (report.missing, target.managed, [*target.settings]) == ((), {}, ["logs-old"])
+    assert [key.split(".")[1] for key in target.settings["logs-old"]] == ["plugins", "opendistro"]
+
+
+async def test_without_permission_the_restore_says_that_it_could_not_check_ism() -> None:
+    report = await restore_into(FakeIsm(forbidden=True))
+    assert any("cannot check whether ISM will delete" in one for one in report.warnings)
+    assert [(one.name, "shardlift_restore" in one.remedy) for one in report.missing] == [("keep", True)]
+
+
+def deletes(
+    kind: ObjectKind, policy: dict[str, Any], *, rolled_days_ago: int | None = None, writes: bool = False
+) -> bool:
+    """Return whether the policy would delete an index that is 40 days old."""
+    settings = {"index.creation_date": str(NOW_MS - 40 * DAY_MS)}
+    settings |= {"index.lifecycle.name": "p"} if kind is ObjectKind.ILM_POLICY else {}
+    index = IndexLinks(settings, None if rolled_days_ago is None else NOW_MS - rolled_days_ago * DAY_MS)
+    aliases = {"logs-1": {"logs": {"is_write_index": writes}}}
+    target = ClusterObjects({kind: {"p": {"policy": policy}}}, aliases, indices={"logs-1": index})
+    (found,) = find_assignments({"logs-1": "logs-1"}, ClusterObjects(), target, NOW_MS)
+    return found.deletes
+
+
+def test_ilm_counts_from_the_rollover() -> None:
+    plain = {"phases": {"delete": {"min_age": "30d", "actions": {"delete": {}}}}}
+    rolling = {"phases": {"hot": {"actions": {"rollover": {"max_size": "50gb"}}}, **plain["phases"]}}
+    ilm = ObjectKind.ILM_POLICY
+    assert (deletes(ilm, plain), deletes(ilm, {"phases": {"warm": {"min_age": "1d", "actions": {}}}})) == (True, False)
+    assert (deletes(ilm, rolling, rolled_days_ago=29), deletes(ilm, rolling, rolled_days_ago=5)) == (True, False)
+    assert not deletes(ilm, rolling, writes=True)
+
+
+def test_ism_must_pass_every_transition() -> None:
+    ism = ObjectKind.ISM_POLICY
+    assert not deletes(ism, ism_policy({"min_index_age": "90d"}, {"min_index_age": "7d"}))
+    assert deletes(ism, ism_policy({"min_doc_count": 5}, {"min_index_age": "960h"}))
+    assert not deletes(ism, ism_policy({"min_rollover_age": "30d"}), rolled_days_ago=5)
