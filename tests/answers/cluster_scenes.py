@@ -34,6 +34,11 @@ async def scene_overview(stage: Stage) -> None:
     await stage.index("shut", {"number_of_replicas": 1})
     await stage.do("POST shut/_close")
     await stage.do("PUT _template/old", {"index_patterns": ["old-*"], "settings": {"refresh_interval": "7s"}})
+    if not facts.since("7.0.0"):
+        dates = [{"all": {"match": "*_at", "mapping": {"type": "date", "format": "YYYY"}}}]
+        await stage.do(
+            "PUT _template/dates", {"index_patterns": ["d-*"], "mappings": {"_doc": {"dynamic_templates": dates}}}
+        )
     if facts.since("7.9.0"):
         template = {"settings": {"number_of_replicas": 2}}
         await stage.do("PUT _component_template/part", {"template": template})
@@ -136,6 +141,20 @@ def _readiness(stage: Stage, seen: Observation) -> None:
         started = datetime.fromtimestamp((seen.nodes[0].started_at_ms or 0) / 1000, UTC)
         assert timedelta(days=89) < end - started < timedelta(days=91)
     assert ready.open_searches == {}
+    assert (ready.date_formats, ready.nested_documents) == ({} if facts.since("7.0.0") else {"dates": ("YYYY",)}, False)
+
+
+async def scene_nested_documents(stage: Stage) -> None:
+    if stage.facts.since("0.0.0", "2.12.0"):
+        return
+    await stage.index("parts", {}, mappings={"properties": {"inner": {"type": "nested"}}})
+    await stage.do("PUT parts/_doc/1?refresh=true", {"inner": [{"size": 1}]})
+    await stage.until(
+        "parts/_stats/segments", lambda stats: stats["_all"]["total"]["segments"]["fixed_bit_set_memory_in_bytes"]
+    )
+    ready = (await stage.reader.observe(readiness=True)).readiness
+    assert ready is not None
+    assert ready.nested_documents
 
 
 async def scene_security(stage: Stage) -> None:

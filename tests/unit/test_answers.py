@@ -35,10 +35,12 @@ ONLY = {
         *("readiness.CERTIFICATES", "readiness.expiry_of"),
         *("readiness.DEPRECATIONS", "readiness.deprecations", "readiness._deprecation"),
         *("readiness.DEPRECATIONS_6", "readiness.deprecations_of_6"),
+        *("readiness.DATE_FORMATS", "readiness.date_formats"),
         *("restores.PRIVILEGES", "restores.unprivileged"),
     },
     OS: {
         *("readiness.SECURITY", "readiness.is_old_security", "restores.MAY_DELETE", "restores.forbidden"),
+        *("readiness.NESTED", "readiness.has_nested_documents"),
         *("cluster_objects.ISM_POLICIES", "cluster_objects.ism_policies", *ISM_CLASSES),
     },
 }
@@ -52,6 +54,9 @@ CLASSES = {
     "readiness._deprecation": "DeprecationIssue",
     "readiness.deprecations_of_6": "DeprecationInfoAction.Response; long/engines/test_application_restores.py runs it",
 }
+# Calls only for releases that were recorded without security. The first two use the printed role in
+# long/engines/test_application_restores.py. The last needs the same privilege as `calls.STATS`.
+UNSECURED = {"readiness.DEPRECATIONS_6", "readiness.DATE_FORMATS", "readiness.NESTED"}
 # Fields that no recorded answer has.
 FIELDS = {
     "cluster_manager_node": "ClusterState of OpenSearch, for the metric of that name",
@@ -111,8 +116,7 @@ async def test_each_call_and_each_parser_has_real_answers_and_each_call_a_role(e
     assert unmet <= listed, f"let a scene in tests/answers use them, and {HOW}; or name their class in CLASSES"
     assert (listed | theirs) & met.names == set(), "these have real answers now"
     beyond = set().union(*BEYOND.values())
-    # The recorded Elasticsearch 6.8 has no security. long/engines/test_application_restores.py uses the role there.
-    without_role = (calls & met.names) - met.by_role - beyond - {"readiness.DEPRECATIONS_6"}
+    without_role = (calls & met.names) - met.by_role - beyond - UNSECURED
     assert without_role == set(), "send them as `reader` or `upgrader`, or add them to BEYOND and to the manual"
     assert beyond & met.by_role == set()
     assert beyond | listed | theirs <= calls | code.parsers().keys(), "these no longer exist"

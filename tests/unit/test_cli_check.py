@@ -51,7 +51,7 @@ Data to move  Nothing. Each node keeps its data
 Way back      Reject the canary, while it waits. An adopted cluster has one
 After that    No snapshot. So there is no way back
 
-47 other rules hold. Nothing was changed.
+48 other rules hold. Nothing was changed.
 Breaking changes: https://docs.opensearch.org/latest/breaking-changes/
 """
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import nullcontext
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ from sqlalchemy import select
 
 from shardlift.access.rights import Level, calling
 from shardlift.errors import BusyError, EngineError, NotPermittedError, RefusedError, UsageError
+from shardlift.model import SnapshotState
 from shardlift.model.restore import RestoreOptions
 from shardlift.model.values.renaming import Renaming
 from shardlift.store.encryption import key_id_of
@@ -186,3 +188,15 @@ async def test_saved_objects_are_encrypted_survive_a_key_rotation_and_go_with_th
     assert (await restore(lab, "copy")).report.warnings == ()
     await lab.service.snapshots.delete(lab.cluster, "saved")
     assert await stored() == []
+
+
+async def test_a_partial_snapshot_points_to_the_newest_complete_one(lab: Lab) -> None:
+    (name,) = lab.world.indices
+    await lab.service.snapshots.create(lab.cluster, "later")
+    await lab.clock.sleep(600)
+    lab.world.advance()
+    lab.world.snapshots["later"] = replace(lab.world.snapshots["later"], state=SnapshotState.PARTIAL)
+    lab.world.saved_indices["later"][name].complete = False
+    with pytest.raises(RefusedError, match="lacks shards") as refused:
+        await restore(lab, "copy", "later")
+    assert "the newest successful one with them is saved, from" in refused.value.remedy

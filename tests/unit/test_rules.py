@@ -165,6 +165,12 @@ WARNS: dict[str, RuleInput] = {
         image=replace(NEW, version=Version(2, 19, 4)),
         indices=(index("filebeat-7.12.1", created_on=Version(1, 3, 20)), index(created_on=Version(1, 3, 20))),
     ),
+    "date_formats_compatible": rule_input(
+        nodes=tuple(member(name, "6.8.23", engine=ES) for name in NAMES),
+        indices=(index(created_by=ES, created_on=Version(6, 8, 23)),),
+        image=replace(NEW, engine=ES, version=Version(7, 17, 29)),
+        readiness=Readiness(deprecations=(), date_formats={"events": ("YYYY-MM-dd",)}),
+    ),
     "downtime_needed": rule_input(IN_PLACE, downtime=True, keep_problems={}),
     "no_transient_settings": with_downtime(settings=ClusterSettings(transient={"indices.breaker.total.limit": "80%"})),
     "kept_files_fit": with_downtime(shards=(copy(NAMES[0], primary=True, size_bytes=800),)),

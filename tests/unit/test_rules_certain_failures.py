@@ -193,3 +193,26 @@ def test_hops_that_break_log_shippers(source: str, target: str, words: str | Non
     )
     reasons = [one.reason for one in check_plan(asked) if one.rule == "write_clients_supported"]
     assert [words in reason for reason in reasons] == ([True] if words else [])
+
+
+@pytest.mark.parametrize(
+    ("pattern", "warns"),
+    [
+        ("epoch_millis||yyyy-MM-dd'T'HH:mm:ssZ", True),
+        ("yyyy-MM-dd'T'HH:mm:ss'Z'", False),
+        ("8uuuu-MM-dd'T'HH:mm:ssZ", False),
+        ("strictYearMonth||strict_date_optional_time", False),
+    ],
+)
+def test_joda_patterns_in_templates(pattern: str, *, warns: bool) -> None:
+    nodes = tuple(member(name, "6.8.23", engine=ES) for name in NAMES)
+    readiness = Readiness(date_formats={"events": (pattern,), ".watches": ("YYYY",)})
+    asked = rule_input(nodes=nodes, readiness=readiness, image=replace(NEW, version=Version(1, 3, 20)))
+    assert ("date_formats_compatible" in rules_of(check_plan(asked))) is warns
+
+
+def test_the_nested_sort_bug_concerns_only_clusters_with_nested_documents() -> None:
+    nodes = tuple(member(name, "1.3.20") for name in NAMES)
+    for nested in (True, False):
+        asked = rule_input(nodes=nodes, image=OLD, readiness=Readiness(nested_documents=nested))
+        assert any("nested" in one.reason for one in check_plan(asked)) is nested

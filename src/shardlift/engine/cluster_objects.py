@@ -28,7 +28,7 @@ _STATE_FIELDS = (
     "templates", "index_template", "component_template", "ingest", "search_pipeline", "stored_scripts",
     "index_lifecycle.policies.*.policy", "data_stream", "indices.*.state", "indices.*.aliases",
     "indices.*.rollover_info.*.time", "indices.*.settings.*pipeline", "indices.*.settings.*lifecycle*",
-    "indices.*.settings.*creation_date",
+    "indices.*.settings.*creation_date", "indices.*.settings.*analysis*_path",
 )  # fmt: skip
 # Elasticsearch 9.2 reports these with templates and pipelines, and rejects them in a request.
 _SYSTEM_FIELDS = frozenset({"created_date", "created_date_millis", "modified_date", "modified_date_millis"})

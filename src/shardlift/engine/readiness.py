@@ -15,7 +15,7 @@ from typing import Any, Protocol, TypeVar
 from shardlift.engine.calls import STATS, Call
 from shardlift.engine.parse import flat_value
 from shardlift.errors import EngineError
-from shardlift.model import Deprecation, EngineKind, HostSeen, NodeSeen, Readiness, TemplateSeen
+from shardlift.model import Deprecation, EngineKind, HostSeen, NodeSeen, Readiness, TemplateSeen, Version
 
 T = TypeVar("T")
 Json = Any
@@ -30,6 +30,10 @@ DEPRECATIONS = Call(
 )
 DEPRECATIONS_6 = Call("GET", "/_xpack/migration/deprecations", DEPRECATIONS.params)
 _FIRST_WITHOUT_XPACK_PREFIX = 7
+DATE_FORMATS = Call("GET", "/_cluster/state/metadata", {"filter_path": "metadata.templates.*.mappings.**.format"})
+# Shards load these bit sets only for nested and join fields. Reading all mappings would take much longer.
+NESTED = Call("GET", "/_nodes/stats/indices/segments", {"filter_path": "nodes.*.indices.segments.fixed_bit_set*"})
+_FIRST_NESTED_SORT_BUG = Version(2, 12, 0)
 _HOST_FIELDS = ("name", "settings", "jvm.version", "jvm.using_bundled_jdk", "jvm.gc_collectors")
 # The names of the garbage collectors say enough about the JVM's options, which are 1.2 KB for each node.
 HOSTS = Call(
@@ -69,6 +73,11 @@ async def read_readiness(ask: Ask, nodes: tuple[NodeSeen, ...], known: tuple[Tem
     elasticsearch = any(node.engine is EngineKind.ELASTICSEARCH for node in nodes)
     secured = any(plugin.name == _SECURITY_PLUGIN for node in nodes for plugin in node.plugins)
     only_6 = all(node.version.major < _FIRST_WITHOUT_XPACK_PREFIX for node in nodes)
+    before_bug = any(node.engine is EngineKind.OPENSEARCH and node.version < _FIRST_NESTED_SORT_BUG for node in nodes)
+    formats, nested = await asyncio.gather(
+        optional(DATE_FORMATS, date_formats, wanted=elasticsearch and only_6),
+        optional(NESTED, has_nested_documents, wanted=before_bug),
+    )
     found, hosts, expiry, agents, old_security = await asyncio.gather(
         optional(DEPRECATIONS_6, deprecations_of_6, wanted=elasticsearch)
         if only_6
@@ -86,6 +95,8 @@ async def read_readiness(ask: Ask, nodes: tuple[NodeSeen, ...], known: tuple[Tem
         old_security=old_security,
         agents=agents or frozenset(),
         unread=unread,
+        date_formats=formats or {},
+        nested_documents=bool(nested),
     )
 
 
@@ -126,6 +137,23 @@ def templates(state: Json) -> tuple[TemplateSeen, ...]:
         for path, found in ({"_template": metadata.get("templates", {})} | composable).items()
         for name in sorted(found)
     )
+
+
+def date_formats(state: Json) -> dict[str, tuple[str, ...]]:
+    """Return the date formats in the mappings of each legacy template, by its name."""
+    found = state.get("metadata", {}).get("templates", {})
+    return {name: tuple(sorted({*_formats(one)})) for name, one in sorted(found.items())}
+
+
+def _formats(part: object) -> Iterator[str]:
+    """Dynamic templates are lists."""
+    inner = part.values() if isinstance(part, Mapping) else part if isinstance(part, list) else ()
+    for one in inner:
+        yield from [one] if isinstance(one, str) else _formats(one)
+
+
+def has_nested_documents(stats: Json) -> bool:
+    return any(node["indices"]["segments"]["fixed_bit_set_memory_in_bytes"] for node in stats.get("nodes", {}).values())
 
 
 def _vectors(template: Json) -> dict[str, str]:

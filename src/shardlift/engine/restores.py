@@ -7,6 +7,7 @@ The engine alone knows how a restore stands: the routing table has the primaries
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -110,7 +111,11 @@ class RestRestores:
         for index, one in sorted(routing.items()):
             other = begun.get(index)
             if other is not None and one.snapshot in {"", other.snapshot}:
-                found.append(replace(other, shards=one.shards, left=one.left, failed=one.failed, problem=one.problem))
+                found.append(
+                    replace(
+                        one, snapshot=other.snapshot, done_bytes=other.done_bytes, started_at_ms=other.started_at_ms
+                    )
+                )
             elif one.snapshot:
                 found.append(one)
         return RestoresSeen(tuple(found), tuple(sorted(routing)))
@@ -236,6 +241,7 @@ def waiting(state: Json) -> dict[str, IndexRestore]:
             left=len(left),
             failed=len(failed),
             problem=_innermost(said),
+            node_id=node[1] if (node := re.match(r"failed shard on node \[([\w-]+)\]", said)) else "",
         )
     return found
 

@@ -37,6 +37,11 @@ _REFUSALS = frozenset({400, 404, 409, 500})
 _PAGE, _PAGE_LENGTH, _PAGES_AT_ONCE = 20, 3000, 4  # a request's first line may have 4096 characters
 _FINISHED = {SnapshotState.SUCCESS, SnapshotState.PARTIAL}
 _MARK = "shardlift_cluster_uuid"
+_NEWER = re.compile(r"unknown field \[|requires (?:Elasticsearch|OpenSearch) version")
+_NEWER_REMEDY = (
+    "the repository is probably intact, but a newer release or the other engine has written to it. OpenSearch cannot "
+    "read one of Elasticsearch 7.12 or later. Restore into the engine that wrote it, and copy the documents from there"
+)
 _DETAILS = (
     "snapshot", "uuid", "state", "start_time_in_millis", "end_time_in_millis", "shards", "version", f"metadata.{_MARK}",
 )  # fmt: skip
@@ -260,7 +265,8 @@ class RestSnapshots(ABC):
         if not isinstance(answer, str):
             return answer
         if answer.startswith(("repository_", "snapshot_")):
-            raise EngineError(f"{call.method} {call.path}: {answer}", status=HTTPStatus.INTERNAL_SERVER_ERROR.value)
+            message, remedy = f"{call.method} {call.path}: {answer}", _NEWER_REMEDY if _NEWER.search(answer) else None
+            raise EngineError(message, status=HTTPStatus.INTERNAL_SERVER_ERROR.value, remedy=remedy)
         return await self._ask(call, read)
 
 

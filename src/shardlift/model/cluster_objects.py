@@ -47,7 +47,7 @@ def kind_label(kind: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class IndexLinks:
-    """The flat index settings that refer to objects, and the dates from which lifecycle policies count.
+    """The flat index settings that refer to objects and files, and the dates from which lifecycle policies count.
 
     `rolled_over_ms`: None if the index has not rolled over, and always on Elasticsearch 6.8.
     """

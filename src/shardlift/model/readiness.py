@@ -61,7 +61,8 @@ class Readiness:
     whether the security plugin's documents have the format that OpenSearch 3 does not read. `agents`: the programs that
     have called the node that answered, such as `Filebeat/7.17.0`. `served`: until when the certificate at each URL is
     valid; it may be that of a proxy. `open_searches`: the contexts of scrolls and points in time on each node that has
-    any, one for each shard.
+    any, one for each shard. `date_formats`: those in each template, only on Elasticsearch 6. `nested_documents`: only
+    known before OpenSearch 2.12.
     """
 
     templates: tuple[TemplateSeen, ...] = ()
@@ -73,3 +74,5 @@ class Readiness:
     unread: Mapping[str, str] = field(default_factory=dict)
     served: Mapping[str, datetime] = field(default_factory=dict)
     open_searches: Mapping[str, int] = field(default_factory=dict)
+    date_formats: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    nested_documents: bool = False

@@ -106,6 +106,7 @@ class IndexRestore:
     """An index whose primaries come from a snapshot. Of its `shards`, `left` have not started, and `failed` never will.
 
     `problem`: the engine's words for a failure, if it has any. `started_at_ms`: 0 until the first shard has begun.
+    `node_id`: where it failed.
     """
 
     index: str
@@ -116,6 +117,7 @@ class IndexRestore:
     done_bytes: int = 0
     started_at_ms: int = 0
     problem: str = ""
+    node_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,6 +24,17 @@ _FIRST_ELASTICSEARCH = 5
 _FORK = Version(7, 10, 2)
 
 
+class IncompleteError(RefusedError):
+    """The snapshot is partial, and lacks shards of these indices."""
+
+    def __init__(self, indices: Sequence[str]) -> None:
+        super().__init__(
+            f"the snapshot lacks shards of {some([*map(named, indices)])}",
+            remedy="leave them out, as with the indices `*,-NAME`, or restore another snapshot",
+        )
+        self.indices = indices
+
+
 @dataclass(frozen=True, slots=True)
 class RestoreContext:
     """`saved`: the objects that Shardlift saved with the snapshot, if any. `streams`: the target's data streams.
@@ -89,10 +100,7 @@ def plan_restore(
     names = [name for name in names if name not in of_features]
     indices, streams = _new_names(names, selection, renaming, context)
     if lacking := sorted({*indices, *of_features} & contents.incomplete):
-        raise RefusedError(
-            f"the snapshot lacks shards of {some([*map(named, lacking)])}",
-            remedy="leave them out, as with the indices `*,-NAME`, or restore another snapshot",
-        )
+        raise IncompleteError(lacking)
     in_new_streams = {index for stream in streams for index in selection.streams[stream]}
     replaceable = (new for old, new in indices.items() if options.replace and old not in in_new_streams)
     replaced = [new for new in replaceable if taken.get(new) in _REPLACEABLE]

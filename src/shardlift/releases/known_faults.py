@@ -26,16 +26,19 @@ class KnownFault:
     what: str
     better: str
     source: str
+    mapping: str | None = None
 
     def concerns(self, running: Collection[tuple[EngineKind, Version]], has: Collection[str]) -> bool:
         """Return whether a cluster with these releases has the conditions of the fault.
 
-        `has`: its plugins and indices, and its settings as `key=value`.
+        `has`: its plugins, indices and field types, and its settings as `key=value`.
         """
         pair = self.running is None or any(
             engine is self.engine and self.running[0] <= version < self.running[1] for engine, version in running
         )
-        return pair and all(need is None or need in has for need in (self.plugin, self.index, self.setting))
+        return pair and all(
+            need is None or need in has for need in (self.plugin, self.index, self.setting, self.mapping)
+        )
 
 
 def faults_of(engine: EngineKind, version: Version) -> tuple[KnownFault, ...]:
@@ -53,6 +56,7 @@ def _all() -> tuple[KnownFault, ...]:
             plugin=table.get("plugin"),
             index=table.get("index"),
             setting=table.get("setting"),
+            mapping=table.get("mapping"),
             blocks=table["blocks"],
             what=table["what"],
             better=table["better"],

@@ -38,7 +38,10 @@ _FIRST_TYPELESS = Version(7, 0, 0)
 
 @dataclass
 class Completion:
-    """`saved`: None for a snapshot that Shardlift did not take. `oldest`: the target's oldest node."""
+    """`saved`: None for a snapshot that Shardlift did not take. `oldest`: the target's oldest node.
+
+    `elsewhere`: the snapshot may come from a different cluster.
+    """
 
     engine: Engine
     lease: Lease
@@ -46,6 +49,7 @@ class Completion:
     snapshot: str
     saved: ClusterObjects | None
     oldest: NodeSeen
+    elsewhere: bool = False
     _created: list[ObjectName] = field(default_factory=list)
     _missing: list[Missing] = field(default_factory=list)
     _suspended: list[Suspension] = field(default_factory=list)
@@ -157,6 +161,8 @@ class Completion:
         found = []
         if self.saved is None and not plan.global_state:
             found.append(remedies.foreign_snapshot(plan))
+        if self.elsewhere and (files := remedies.analysis_files(plan.indices.values(), current)):
+            found.append(files)
         # Aliases report their own problems.
         if skipped := [one for one in saved.unreadable if "ISM" in one]:
             found.append(f"Shardlift's account could not read the {' and '.join(skipped)} when it took this snapshot")

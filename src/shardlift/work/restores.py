@@ -6,7 +6,7 @@ The engine copies the shards, and alone knows the progress. So Shardlift stores 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Coroutine, Iterable
+from collections.abc import Collection, Coroutine, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -32,7 +32,14 @@ from shardlift.model.restore import (
 )
 from shardlift.model.values import WrongValueError, listed
 from shardlift.model.values.renaming import Renaming
-from shardlift.planning.restore import RestoreContext, RestorePlan, plan_restore, require_readable, require_room
+from shardlift.planning.restore import (
+    IncompleteError,
+    RestoreContext,
+    RestorePlan,
+    plan_restore,
+    require_readable,
+    require_room,
+)
 from shardlift.store.encryption import EncryptionError
 from shardlift.store.leases import Held, Lease
 from shardlift.store.snapshot_objects import SnapshotObjectStore
@@ -127,7 +134,9 @@ class Restores:
         """Return how the restores into this cluster stand, whoever has begun them. Raises EngineError."""
         async with self._backend.engine(cluster) as engine:
             seen = await engine.restores.seen()
-        return Standings(_by_snapshot(seen.restored), seen.indices)
+            failed = any(one.node_id for one in seen.restored)
+            nodes = {node.id: node.name for node in await engine.nodes()} if failed else {}
+        return Standings(_by_snapshot(_explained(one, nodes) for one in seen.restored), seen.indices)
 
     @needs(Right.TAKE_SNAPSHOTS)
     async def begin(
@@ -168,15 +177,19 @@ class Restores:
             has_streams = NameKind.DATA_STREAM in taken.values()
             streams = (await engine.objects.read(oldest.engine)).data_streams if has_streams else {}
             features_only = oldest.engine is EngineKind.ELASTICSEARCH and oldest.version >= _FIRST_FEATURES_ONLY
-            plan = plan_restore(
-                contents, indices, renaming, taken, RestoreContext(options, saved, streams, features_only)
-            )
+            context = RestoreContext(options, saved, streams, features_only)
+            try:
+                plan = plan_restore(contents, indices, renaming, taken, context)
+            except IncompleteError as error:
+                error.remedy = f"{error.remedy}{await _newest_complete(engine, repository, error.indices)}"
+                raise
             require_room(plan, target.name, nodes, settings)
             overwrite = Overwrite(self._snapshots, self._clock, engine, lease, target, plan, taken, streams)
             confirm = target.name if into and options.confirm == into else options.confirm
             safety_snapshot = await overwrite.prepare(confirm, patience)
             order = _order(repository, snapshot.name, plan, renaming, contents)
-            completion = Completion(engine, lease, target, snapshot.name, saved, oldest)
+            elsewhere = snapshot.foreign or saved is None or target.id != source.id
+            completion = Completion(engine, lease, target, snapshot.name, saved, oldest, elsewhere)
 
             async def restore() -> Begun:
                 async with overwrite.closed():
@@ -273,6 +286,19 @@ async def _shared(engine: Engine, snapshot: SnapshotSeen, source: Cluster, targe
     return min(holders)
 
 
+async def _newest_complete(engine: Engine, repository: str, indices: Collection[str]) -> str:
+    """Return the end of a sentence that names the newest successful snapshot with all these indices."""
+    complete = [
+        (one.started_at, one.name)
+        for one in await engine.snapshots(repository)
+        if one.state is SnapshotState.SUCCESS and one.started_at and {*indices} <= {*one.indices}
+    ]
+    if not complete:
+        return ", but no successful one in this repository has them"
+    at, name = max(complete)
+    return f": the newest successful one with them is {named(name)}, from {at:%Y-%m-%d %H:%M} UTC"
+
+
 def _order(repository: str, snapshot: str, plan: RestorePlan, renaming: Renaming, contents: Contents) -> RestoreOrder:
     order = RestoreOrder(repository, snapshot, plan.names, plan.aliases, renaming.pattern, renaming.replacement)
     features = plan.feature_states if contents.feature_states and plan.overwrites else None
@@ -317,6 +343,15 @@ async def _ordered(
 async def _are_open(engine: Engine, indices: Collection[str]) -> bool:
     kinds = await engine.restores.names() if indices else {}
     return all(kinds.get(index) is NameKind.INDEX for index in indices)
+
+
+def _explained(restore: IndexRestore, nodes: Mapping[str, str]) -> IndexRestore:
+    """The master has read the snapshot. So if a node finds none, it sees a different directory."""
+    if restore.node_id not in nodes:
+        return restore
+    unshared = ". That node does not see the repository's files: all data nodes must share them"
+    hint = unshared if "SnapshotMissingException" in restore.problem else ""
+    return replace(restore, problem=f"{restore.problem} on {named(nodes[restore.node_id])}{hint}")
 
 
 def _by_snapshot(restored: Iterable[IndexRestore]) -> tuple[Standing, ...]:

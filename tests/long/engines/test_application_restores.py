@@ -21,6 +21,7 @@ from tests.support.api.running_server import until
 pytestmark = pytest.mark.timeout(900)
 
 OpenSite = Callable[..., AbstractContextManager[Site]]
+_ALL_FILES = shutil.ignore_patterns("*")
 _OLD_ROLES = {"opensearch": ("shardlift", "shardlift_way_back"), "elasticsearch": ("shardlift",)}
 
 
@@ -264,8 +265,48 @@ def test_feature_states_are_restored_only_on_request(site_of: OpenSite) -> None:
 
 
 def test_a_check_reads_the_deprecations_of_elasticsearch_6(site_of: OpenSite) -> None:
+    dates = {"_doc": {"properties": {"time": {"type": "date", "format": "YYYY-MM-dd'T'HH:mm:ssZ"}}}}
     with site_of(ELASTICSEARCH_6, "shop") as site:
+        site.app.admin("PUT _template/events", {"index_patterns": ["events-*"], "mappings": dates})
         findings = site.shardlift("check", "shop", "--to", "elasticsearch:7.17.29", "--downtime", "--json")[1][
             "findings"
         ]
     assert any("TLS v1.0" in one["reason"] for one in findings if one["rule"] == "deprecations_resolved"), findings
+    assert [one["subject"] for one in findings if one["rule"] == "date_formats_compatible"] == ["events"]
+
+
+def test_a_restore_names_what_the_new_cluster_lacks(site_of: OpenSite) -> None:
+    with site_of(OPENSEARCH_2, "lost") as site:
+        (site.cluster.nodes[0].home / "config" / "synonyms.txt").write_text("tv, television\n")
+        filters = {"filter": {"same": {"type": "synonym", "synonyms_path": "synonyms.txt"}}}
+        site.app.admin("PUT articles", {"settings": {"number_of_replicas": 0, "analysis": filters}})
+        site.run("snapshot", "create", "lost", "--name", "saved")
+    with site_of(OPENSEARCH_2, "fresh", readonly=True) as site:
+        assert "each data node needs synonyms.txt" in site.restore(code=1)
+        site.app.admin("DELETE articles")
+        (site.cluster.nodes[0].home / "config" / "synonyms.txt").write_text("tv, television\n")
+        site.restore()
+
+
+def test_a_node_that_cannot_read_the_repository_is_named(site_of: OpenSite, shardlift, monkeypatch) -> None:
+    def copy_to_first_node(node: secured.SecuredNode) -> None:
+        first, file = node.name == "node-1", node.home / "config" / "opensearch.yml"
+        shutil.copytree(site_of.keywords["backups"], node.home / "own/copy", ignore=None if first else _ALL_FILES)
+        roles = "" if first else "node.roles: [data]\n"
+        file.write_text(f"{file.read_text().replace(', node-2]', ']')}path.repo: [{node.home / 'own'}]\n{roles}")
+
+    with site_of("opensearch:2.19.4", "lost") as site:
+        site.app.admin("PUT basket", {"settings": {"number_of_shards": 4, "number_of_replicas": 0}})
+        site.run("snapshot", "create", "lost", "--name", "saved")
+    with secured.secured_cluster("opensearch:2.19.4", count=2, before_start=copy_to_first_node) as cluster:
+        site = Site("fresh", "opensearch", cluster, shardlift, monkeypatch)
+        site.adopt()
+        site.app.admin("PUT _snapshot/copy", {"type": "fs", "settings": {"location": "copy", "readonly": True}})
+        assert "on node-2. That node does not see the repository's files" in site.restore(code=1)
+
+
+def test_a_repository_of_the_other_engine_is_not_called_broken(site_of: OpenSite) -> None:
+    with site_of("elasticsearch:8.19.21", "old") as site:
+        site.app.admin("PUT _snapshot/backups/saved?wait_for_completion=true")
+    with site_of("opensearch:2.19.4", "new", readonly=True) as site:
+        assert "the repository is probably intact" in site.restore(code=1)

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from shardlift.model import EngineKind
-from shardlift.model.cluster_objects import ObjectKind
+from shardlift.model.cluster_objects import ClusterObjects, IndexLinks, ObjectKind
 from shardlift.model.restore import Missing
 from shardlift.planning.restore import RestorePlan
 from shardlift.planning.restoring.dependencies import Dependency
 from shardlift.text.printed import named, request
+from shardlift.text.readable import some
 
 
 def unknown_object(needed: Dependency) -> Missing:
@@ -46,3 +49,15 @@ def foreign_snapshot(plan: RestorePlan) -> str:
         "Shardlift did not save the templates, pipelines, scripts and aliases of this snapshot, so it cannot restore "
         f"them individually.{aliases} --global-state restores all templates, pipelines and scripts"
     )
+
+
+def analysis_files(indices: Iterable[str], current: ClusterObjects) -> str:
+    """Return the warning for indices whose analyzers read files, or an empty string."""
+    files: dict[str, list[str]] = {}
+    for index in indices:
+        for key, value in current.indices.get(index, IndexLinks()).settings.items():
+            if key.startswith("index.analysis.") and key.endswith("_path"):
+                files.setdefault(value, []).append(index)
+    users = some(sorted({named(index) for names in files.values() for index in names}))
+    needed = f"each data node needs {some([*map(named, sorted(files))])} in its configuration directory"
+    return f"the analyzers of {users} read files that no snapshot contains: {needed}" if files else ""

@@ -38,6 +38,7 @@ _READINESS: tuple[Rule, ...] = (
     readiness.security_documents_current,
     readiness.clients_supported,
     write_clients.write_clients_supported,
+    write_clients.date_formats_compatible,
     readiness.own_java_fits,
     readiness.jvm_options_fit,
     readiness.others_in_order,

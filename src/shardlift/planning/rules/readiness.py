@@ -15,6 +15,7 @@ from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.releases.jvm_options import refused_options
 from shardlift.releases.known_faults import faults_of
 from shardlift.releases.removed_settings import removed_in
+from shardlift.text.printed import request
 from shardlift.text.readable import release_name, some
 
 OVERRIDE = "compatibility.override_main_response_version"
@@ -24,6 +25,7 @@ _ELASTIC_PROGRAM = re.compile(r"(beat|logstash|kibana|elasticsearch)[\w-]{0,64}/
 _EXPIRES_NOW, _EXPIRES_SOON = timedelta(days=1), timedelta(days=14)
 _DASHBOARDS, _SECURITY_INDEX = ".kibana", ".opendistro_security"
 _OPENSEARCH_3 = 3
+_FIRST_AFTER_XPACK_PREFIX = 7
 
 
 def known_faults(rule_input: RuleInput) -> Iterator[Finding]:
@@ -37,6 +39,7 @@ def known_faults(rule_input: RuleInput) -> Iterator[Finding]:
     faults = faults_of(image.engine, image.version)
     has = {plugin.name for node in nodes for plugin in node.plugins} | {one.name for one in rule_input.seen.indices}
     has |= {*_present(rule_input, {fault.setting for fault in faults if fault.setting is not None})}
+    has |= {"type=nested"} if rule_input.seen.readiness and rule_input.seen.readiness.nested_documents else set()
     for fault in faults:
         if fault.concerns(running, has):
             report = blocks if fault.blocks else warns
@@ -103,7 +106,7 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
         yield report(
             some(subjects),
             reason=message,
-            evidence=found[0].details or f"{group} of GET {_DEPRECATIONS}",
+            evidence=found[0].details or f"{group} of {_listing(rule_input)}",
             remedy=_resolution(rule_input, found),
         )
 
@@ -117,7 +120,12 @@ def _resolution(rule_input: RuleInput, found: list[Deprecation]) -> str:
     if one.settings and one.group == "index_settings":
         alike = [other.subject for other in found if other.settings == one.settings]
         return change_indices(alike, dict.fromkeys(one.settings))
-    return f"follow {one.url or 'the breaking changes of the target'}; then GET {_DEPRECATIONS} no longer lists it"
+    return f"follow {one.url or 'the breaking changes of the target'}; then {_listing(rule_input)} no longer lists it"
+
+
+def _listing(rule_input: RuleInput) -> str:
+    from_6 = rule_input.image.version.major == _FIRST_AFTER_XPACK_PREFIX
+    return request("GET /_xpack/migration/deprecations" if from_6 else "GET /_migration/deprecations")
 
 
 def security_documents_current(rule_input: RuleInput) -> Iterator[Finding]:

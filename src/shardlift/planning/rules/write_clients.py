@@ -1,17 +1,22 @@
-"""The rule about log shippers and other write clients that an upgrade is known to break."""
+"""Rules about writes that an upgrade is known to break."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 from shardlift.model import EngineKind, Finding
 from shardlift.planning.rules.readiness import OVERRIDE
 from shardlift.planning.rules.rule_input import RuleInput, warns
+from shardlift.text.printed import named, request
 from shardlift.text.readable import release_name, some
 
 _SHIPPERS = ("filebeat", "metricbeat", "auditbeat", "packetbeat", "winlogbeat", "heartbeat", "logstash", "fluent")
 _FIRST_WITHOUT_TYPES = {EngineKind.OPENSEARCH: 2, EngineKind.ELASTICSEARCH: 8}
 _SWITCHES = "set Suppress_Type_Name On in Fluent Bit, and suppress_type_name true in Fluentd"
+_LAST_WITH_JODA = 6
+_BUILT_IN_FORMAT = re.compile("year|week|date|time|hour|epoch", re.IGNORECASE)
+_CHANGED_LETTERS = frozenset("YCxZz")
 
 
 def write_clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
@@ -45,3 +50,34 @@ def write_clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
             evidence=evidence,
             remedy=f"switch them to OpenSearch's clients and its Logstash output; {beats} after the upgrade",
         )
+
+
+def date_formats_compatible(rule_input: RuleInput) -> Iterator[Finding]:
+    """Warns if a template of Elasticsearch 6 has a date pattern that changes its meaning.
+
+    Later versions read the patterns of new indices as java.time instead of Joda: `Y` becomes the week-based year, and
+    `Z` no longer accepts `+01:00`. Existing indices keep working, so the failure comes with the template's next index.
+    """
+    ready, target = rule_input.seen.readiness, rule_input.image
+    from_6 = any(
+        (node.engine, node.version.major) == (EngineKind.ELASTICSEARCH, _LAST_WITH_JODA)
+        for node in rule_input.seen.nodes
+    )
+    if ready is None or not from_6 or target.version.major == _LAST_WITH_JODA:
+        return
+    for template, formats in ready.date_formats.items():
+        if changed := [one for one in formats if _changes_meaning(one) and not template.startswith(".")]:
+            yield warns(
+                named(template),
+                reason="a date pattern in this template changes its meaning, so its next index may reject documents",
+                evidence=some([*map(named, changed)]),
+                remedy=f"{request('GET _template/{}', template)}, and store it again with java.time patterns, prefixed "
+                "with 8: for example, 8uuuu-MM-dd'T'HH:mm:ssXXX for YYYY-MM-dd'T'HH:mm:ssZ",
+            )
+
+
+def _changes_meaning(formats: str) -> bool:
+    """A leading 8 selects java.time already. Text in single quotes is literal."""
+    letters = ("".join(pattern.split("'")[::2]) for pattern in formats.split("||"))
+    custom = (one for one in letters if not _BUILT_IN_FORMAT.search(one))
+    return not formats.startswith("8") and any(_CHANGED_LETTERS.intersection(one) for one in custom)
