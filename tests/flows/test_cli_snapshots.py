@@ -45,3 +45,13 @@ def test_a_snapshot_is_restored_and_the_list_shows_how_that_stands(books, monkey
     assert (code, "the engine continues the restore" in err) == (130, True)
     (standing,) = books("snapshot", "list", "books", "--json")[1]["restores"]
     assert len(standing["indices"]) == 6
+
+
+def test_replacing_an_index_needs_yes_without_a_terminal(books) -> None:
+    restore = ("snapshot", "restore", "books", "before", "--indices", "index-1", "--replace")
+    assert books("snapshot", "create", "books", "--name", "before")[0] == 0
+    code, _, err = books(*restore)
+    assert (code, "the documents in index-1" in err, "--yes" in err) == (2, True, True)
+    code, result, _ = books(*restore, "--yes", "--json")
+    assert (code, result["status"], result["replaced"]) == (0, "SUCCESS", ["index-1"])
+    assert result["safety_snapshot"] in books("snapshot", "list", "books")[1]

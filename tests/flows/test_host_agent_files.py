@@ -102,3 +102,17 @@ def test_the_performance_analyzer_runs_again_if_it_ran_before(host: AgentShell) 
     assert host.run(finished) == ""
     host.program("systemctl", 'case "$*" in start*) echo "$*" >>"$HOST/started" ;; esac')
     assert host.run(finished).split()[-1] == "opensearch-performance-analyzer.service"
+
+
+def test_a_rehearsal_unpacks_no_plugin_file_into_the_real_configuration(host: AgentShell) -> None:
+    for name in ("plugins/extra/plugin-descriptor.properties", "config/extra/new.yml"):
+        host.write(f"staged/{name}", "")
+    host.write(PLUGIN.format("extra"), "")
+    host.write("config/opensearch.yml", "")
+    host.program("chown", "true")
+    script = f"""{HERE} REHEARSAL=$HOST/rehearsal; mkdir $REHEARSAL
+    tar -C $HOST/staged -cf $HOST/extra.tar plugins config
+    staged_file() {{ echo $HOST/extra.tar; }}; installed_version() {{ :; }}; future_service() {{ :; }}
+    installation() {{ test $1 != unpack || mkdir -p $2$home/plugins; }}
+    lay_out_copy </dev/null; find $conf $REHEARSAL/config -name new.yml"""
+    assert host.run(script).split() == [f"{host.folder}/rehearsal/config/extra/new.yml"]

@@ -122,7 +122,7 @@ async def test_replacing_needs_an_administrator_and_a_confirmation(lab: Lab) -> 
     (name,) = lab.world.indices
     with calling(Level.PROJECT), pytest.raises(NotPermittedError):
         await replace_index(lab)
-    with pytest.raises(UsageError, match=f"replaces this in lab-1: the documents in {name}"):
+    with pytest.raises(UsageError, match=f"in lab-1, the restore will replace the documents in {name}"):
         await replace_index(lab, confirm="")
     assert [*lab.world.snapshots] == ["saved"]
 

@@ -143,7 +143,7 @@ def describe_overwrite(plan: RestorePlan, cluster: str) -> str:
         else "",
         "all native users, roles and API keys, which can lock you out" if "security" in plan.feature_states else "",
     ]
-    return f"the restore replaces this in {cluster}: {'; '.join(filter(None, parts))}"
+    return f"in {cluster}, the restore will replace {'; '.join(filter(None, parts))}"
 
 
 def _has_no_user_data(contents: Contents) -> bool:

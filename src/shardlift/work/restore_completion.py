@@ -35,6 +35,8 @@ from shardlift.text.printed import command, named
 _POLICIES = (ObjectKind.ILM_POLICY, ObjectKind.ISM_POLICY)
 _FIRST_TYPELESS = Version(7, 0, 0)
 
+Names = Mapping[str, str]  # the new names by the old ones
+
 
 @dataclass
 class Completion:
@@ -59,7 +61,11 @@ class Completion:
         saved = self.saved or ClusterObjects()
         try:
             current = await self.engine.objects.read(self.oldest.engine)
-            restored, fresh = await self._find_restored(plan, contents, current)
+            restored, fresh = (
+                await self._find_existing(contents, current)
+                if everything and not plan.names
+                else _planned(plan, current)
+            )
         except EngineError as error:
             unchecked = f"cannot check templates, pipelines, policies and aliases: {error.message}"
             return RestoreReport(warnings=(f"{unchecked}. Run `{self._resume_command()}`",))
@@ -91,14 +97,8 @@ class Completion:
             warnings=tuple(self._warnings(plan, saved, current)),
         )
 
-    async def _find_restored(
-        self, plan: RestorePlan, contents: Contents, current: ClusterObjects
-    ) -> tuple[Mapping[str, str], Mapping[str, str]]:
-        """Return the indices and data streams to complete, and the indices whose documents come from the snapshot."""
-        if plan.names:
-            indices = {old: new for old, new in plan.indices.items() if old in plan.names}
-            streams = {name: name for name, members in current.data_streams.items() if {*members} & {*indices.values()}}
-            return indices | streams | dict(plan.streams), indices
+    async def _find_existing(self, contents: Contents, current: ClusterObjects) -> tuple[Names, Names]:
+        """Like `_planned`, for a restore without indices: those of the snapshot that the target already has."""
         existing = {*contents.indices, *contents.data_streams} & {*current.indices, *current.data_streams}
         backing = {index for members in current.data_streams.values() for index in members}
         own = {name: name for name in sorted(existing) if name in backing or not name.startswith(SYSTEM)}
@@ -179,3 +179,11 @@ class Completion:
 
     def _resume_command(self) -> str:
         return command("shardlift snapshot restore {} {} --indices {}", self.target.name, self.snapshot, NO_INDICES)
+
+
+def _planned(plan: RestorePlan, current: ClusterObjects) -> tuple[Names, Names]:
+    """Return the indices and data streams to complete, and the indices whose documents come from the snapshot."""
+    indices = {old: new for old, new in plan.indices.items() if old in plan.names}
+    old_names = {new: old for old, new in plan.streams.items()}
+    streams = (name for name, members in current.data_streams.items() if not {*members}.isdisjoint(indices.values()))
+    return indices | {old_names.get(name, name): name for name in streams}, indices

@@ -85,7 +85,7 @@ def test_deleted_indices_return_with_only_what_they_need(site_of: OpenSite) -> N
             app.admin(f"DELETE {path}")
 
         renamed = site.restore("--indices", EVENTS, "--rename", "old-*", "--json")
-        assert (names(renamed["missing"]), renamed["created"]) == ({"index_template old-events"}, [])
+        assert ([one["name"] for one in renamed["missing"]], renamed["created"]) == (["old-events"], [])
         send(site, renamed["missing"][0]["remedy"])
         app.admin("POST old-events/_rollover")
 

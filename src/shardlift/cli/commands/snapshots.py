@@ -9,10 +9,10 @@ from typing import Annotated
 
 import typer
 
-from shardlift.cli.connection.client import Document
+from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import client_of
 from shardlift.cli.display.layout import Sheet
-from shardlift.cli.display.output import AsJson, print_json, print_table, say, stdout
+from shardlift.cli.display.output import AsJson, print_json, print_table, say, stderr, stdout
 from shardlift.cli.display.questions import at_terminal, require_name
 from shardlift.cli.display.restores import followed, print_outcome, print_standings
 from shardlift.cli.options.common import ClusterRef
@@ -107,8 +107,7 @@ def restore(
         target = into or client.get("clusters", cluster, states=False)["name"]
         if not yes:
             _confirm(error.message, target)
-        say("taking a safety snapshot of what is still readable")
-        begun = client.post(*path, body=body | {"confirm": target})
+        begun = _post_confirmed(client, path, body, target)
     try:
         words = None if no_wait else followed(client, begun)
     except KeyboardInterrupt:
@@ -163,12 +162,21 @@ def rotate(context: typer.Context, cluster: ClusterRef, as_json: AsJson = False)
     sheet.command(command("shardlift snapshot create {}", cluster)).print()
 
 
+def _post_confirmed(client: Client, path: tuple[str, ...], body: Document, target: str) -> Document:
+    say("taking a safety snapshot of what is still readable")
+    try:
+        return client.post(*path, body=body | {"confirm": target})
+    except KeyboardInterrupt:
+        shows = command("shardlift snapshot list {}", target)
+        say(f"the safety snapshot continues; `{shows}` shows whether the restore has started")
+        raise typer.Exit(_INTERRUPTED) from None
+
+
 def _confirm(consequence: str, cluster: str) -> None:
     if not at_terminal():
         raise UsageError(f"confirmation is required, because {consequence}", remedy="repeat the command with --yes")
-    require_name(
-        cluster, f"{consequence[0].upper()}{consequence[1:]}. Type {cluster} to continue", "nothing was changed"
-    )
+    Sheet(stderr()).headline("warn", f"{consequence[0].upper()}{consequence[1:]}.").print()
+    require_name(cluster, f"Type {cluster} to continue", "nothing was changed")
 
 
 def _found(wanted: Document, listed: list[Document]) -> Document:

@@ -75,7 +75,7 @@ def print_outcome(begun: Document, words: RestoreWords | None) -> None:
         sheet.text(words.advice).command(command("shardlift status {}", cluster))
     for problem, remedy in restore_notes(begun):
         sheet.blank().headline("warn", problem)
-        add_remedy(sheet, remedy, indent=2)
+        add_remedy(sheet, remedy[:1].upper() + remedy[1:], indent=2)
     if begun.get("not_needed"):
         sheet.blank().text(
             f"Not restored, because these indices do not need them: {object_names(begun['not_needed'])}."
@@ -89,16 +89,21 @@ def _headline(begun: Document, words: RestoreWords | None) -> tuple[str, str]:
     cluster, snapshot, names = begun["cluster"], named(begun["snapshot"]), begun["indices"]
     if words is None:
         return "running", f"{cluster} restores {counted(len(names), 'index', 'indices')} from the snapshot {snapshot}."
-    sentence = words.sentence if names else f"Restored no indices of the snapshot {snapshot}, as requested."
+    sentence = words.sentence if names else f"Restored the snapshot {snapshot} into {cluster}, without its indices."
     if words.state == "ok" and (missing := begun.get("missing")):
         return "warn", f"{sentence} Action required: {counted(len(missing), 'problem')} below."
     return words.state, sentence
 
 
+def _has_alias_problem(begun: Document) -> bool:
+    return any(one["kind"] == "alias" for one in begun.get("missing", ()))
+
+
 def _facts(begun: Document) -> dict[str, object]:
     indices, size_bytes, left_out = begun["indices"], begun["total_bytes"], begun["left_out"]
     renamed = any(old != new for old, new in indices.items())
-    aliases = "none, because the indices are renamed" if renamed else "" if begun.get("replaced") else "not restored"
+    aliases = "" if begun.get("replaced") else "see below" if _has_alias_problem(begun) else "not restored"
+    aliases = "none, because the indices are renamed" if renamed else aliases
     replaced = [
         *map(named, begun.get("replaced", ())),
         *["the global state"] * begun.get("global_state", False),
