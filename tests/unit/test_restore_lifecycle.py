@@ -43,14 +43,14 @@ class FakeIsm:
     policies: dict[str, Any] = field(default_factory=dict)
     managed: dict[str, str] = field(default_factory=dict)
     settings: dict[str, Any] = field(default_factory=dict)
-    forbidden: bool = False
+    status: int = 200
 
     async def ask(self, call: Call, read: Callable[[Any], Any]) -> Any:
         if call is cluster_objects.STATE:
             created = {name: {"index.creation_date": str(NOW_MS - days * DAY_MS)} for name, days in AGES.items()}
             return read({"metadata": {"indices": {name: {"settings": one} for name, one in created.items()}}})
-        if self.forbidden:
-            raise EngineError("no permissions", status=403)
+        if self.status != 200:
+            raise EngineError("refused", status=self.status)
         return read({} if call.path == "/_alias" else self._respond(call, *call.path.split("/")[3:]))
 
     def _respond(self, call: Call, action: str, name: str = "") -> Any:
@@ -109,8 +109,9 @@ async def test_an_existing_ism_template_does_not_get_an_expired_index(managed: d
     assert [key.split(".")[1] for key in target.settings["logs-old"]] == ["plugins", "opendistro"]
 
 
-async def test_without_permission_the_restore_says_that_it_could_not_check_ism() -> None:
-    report = await restore_into(FakeIsm(forbidden=True))
+@pytest.mark.parametrize("status", [403, 503])
+async def test_the_restore_says_if_it_could_not_check_ism(status: int) -> None:
+    report = await restore_into(FakeIsm(status=status))
     assert any("cannot check whether ISM will delete" in one for one in report.warnings)
     assert [(one.name, "shardlift_restore" in one.remedy) for one in report.missing] == [("keep", True)]
 

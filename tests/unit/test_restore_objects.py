@@ -49,7 +49,7 @@ def test_joining_an_alias_keeps_its_write_index(current: dict, writers: dict[str
 
 
 def test_an_alias_with_an_unknown_filter_is_never_added() -> None:
-    assert "not permitted to read" in planned_aliases({"old": {"a": None}}, {})[0]
+    assert "could not read" in planned_aliases({"old": {"a": None}}, {})[0]
 
 
 def test_dependencies_follow_nested_processors_and_end_in_a_cycle() -> None:

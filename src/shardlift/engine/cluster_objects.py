@@ -58,28 +58,26 @@ class RestObjects:
     async def read(self, engine: EngineKind) -> ClusterObjects:
         unreadable: list[str] = []
 
-        async def if_permitted(call: Call, read: Callable[[Json], T], what: str) -> T | None:
+        async def if_readable(call: Call, read: Callable[[Json], T], what: str) -> T | None:
             try:
                 result: T = await self._ask(call, read)
-            except EngineError as error:
-                if error.status != HTTPStatus.FORBIDDEN:
-                    raise
+            except EngineError:  # usually 403, but ISM's own index may be what the disaster has damaged
                 unreadable.append(what)
                 return None
             return result
 
         found: ClusterObjects = await self._ask(STATE, objects_of)
         call = aliases_call(hidden=await self._closed_count())
-        defined = await if_permitted(call, alias_definitions, "alias definitions") or {}
+        defined = await if_readable(call, alias_definitions, "alias definitions") or {}
         aliases = {
             owner: {name: defined.get(owner, {}).get(name) for name in names} for owner, names in found.aliases.items()
         }
         definitions, managed = dict(found.definitions), None
         if engine is EngineKind.OPENSEARCH and (
-            policies := await if_permitted(ISM_POLICIES, ism_policies, "ISM policies")
+            policies := await if_readable(ISM_POLICIES, ism_policies, "ISM policies")
         ):
             definitions[ObjectKind.ISM_POLICY] = policies
-            managed = await if_permitted(ISM_MANAGED, ism_managed, "ISM assignments")
+            managed = await if_readable(ISM_MANAGED, ism_managed, "ISM assignments")
         return replace(
             found, definitions=definitions, aliases=aliases, ism_policies=managed or {}, unreadable=tuple(unreadable)
         )

@@ -124,7 +124,7 @@ class Objects(Protocol):
     """
 
     async def read(self, engine: EngineKind) -> ClusterObjects:
-        """Return all that the account is permitted to read."""
+        """Return the objects. Failing to read alias definitions or ISM is no error."""
 
     async def create(self, kind: ObjectKind, name: str, body: Body) -> None:
         """Create an object. The caller makes sure that there is none of this name."""

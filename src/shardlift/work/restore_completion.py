@@ -125,8 +125,8 @@ class Completion:
     async def _create(self, key: Key, saved: ClusterObjects, current: ClusterObjects, *, would_delete: bool) -> None:
         kind, name = key
         if kind in _POLICIES and (would_delete or current.unreadable):
-            # A policy runs with the permissions of its author, and these are evidently too few.
-            reason = "Shardlift's account is not permitted to manage the policy's indices"
+            # A policy runs with the permissions of its author, and these are probably too few.
+            reason = "Shardlift's account does not seem to be permitted to manage the policy's indices"
             self._missing.append(Missing(kind, name, reason, self._remedy(HTTPStatus.FORBIDDEN)))
             return
         typeless = self.oldest.engine is EngineKind.OPENSEARCH or self.oldest.version >= _FIRST_TYPELESS

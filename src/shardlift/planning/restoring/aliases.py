@@ -44,7 +44,7 @@ def plan_aliases(
             reason = f"it now points to {some([*map(named, current)])}, so searches could return documents twice"
             yield Missing("alias", alias, reason, f"to search both, {add}")
         elif None in owners.values() or None in current.values():
-            reason = "Shardlift's account was not permitted to read its filter, routing and write index"
+            reason = "Shardlift could not read its filter, routing and write index"
             yield Missing("alias", alias, reason, f"add those options if it had any, then {add}")
         else:
             yield change
