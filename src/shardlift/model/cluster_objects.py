@@ -62,7 +62,8 @@ class ClusterObjects:
 
     `definitions`: the request body that creates each object. `aliases`: their definitions, by index or data stream;
     None if only the name is readable. `data_streams`: their backing indices, the write index last. `ism_policies`: the
-    policy of each index that ISM manages. `unreadable`: what Shardlift could not read, usually for lack of a permission.
+    policy of each index that ISM manages. `unreadable`: what Shardlift could not read, usually for lack of
+    a permission.
     """
 
     definitions: Mapping[ObjectKind, Mapping[str, Body]] = field(default_factory=dict)

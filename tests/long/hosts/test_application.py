@@ -42,9 +42,8 @@ def start_through_sdk(home: Path) -> None:
     credentials = BasicCredentials(keys["ak"], keys["sk"], keys["project_id"])
     sdk = v1.CssClient.new_builder().with_credentials(credentials).with_endpoint(url).build()
     cluster = json.loads(command(home, "cluster", "show", "books", "--json"))["cluster_id"]
-    images = sdk.list_images(v1.ListImagesRequest(cluster, "cross")).image_info_list
-    (image,) = (one for one in images if one.datastore_version == TARGET)
-    body = {"target_image_id": image.id, "upgrade_type": "cross", "agency": "a", "indices_backup_check": True}
+    image = f"opensearch:{TARGET}"  # the catalogue does not have it
+    body = {"target_image_id": image, "upgrade_type": "cross", "agency": "a", "indices_backup_check": True}
     assert sdk.upgrade_core(v1.UpgradeCoreRequest(cluster, "all", body)).status_code == 200
 
 
