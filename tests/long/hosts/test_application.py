@@ -71,7 +71,7 @@ def test_a_rejection_and_a_rolling_upgrade_through_the_sdk(
         operator.run("snapshot", "create", "books")
         with repeating(partial(app.check, rollover=False), 1) as checks:
             start_through_sdk(fast_home)
-            operator.wait_for(lambda task: len(task["completed_nodes"]) == 1 or task["status"] != "RUNNING")
+            operator.wait_for(lambda task: task["nodes_completed"] or task["status"] != "RUNNING")
             app.user(f"POST {EVENTS}/_rollover")
             task = operator.wait_for(lambda task: task["status"] != "RUNNING")
     assert (task["status"], f"{DROPPED}=true" in task["fail_message"]) == ("SUCCESS", True), task["fail_message"]

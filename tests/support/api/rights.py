@@ -77,6 +77,10 @@ _ROUTES = {
         POST A/clusters/{cluster}/snapshots; DELETE A/clusters/{cluster}/snapshots/{snapshot}
         POST C/index_snapshot/{snapshot_id}/restore; POST A/clusters/{cluster}/snapshots/{snapshot}/restore
         POST /clusters/{name}/snapshots; POST /clusters/{name}/restore""",
+    "replace indices or the global state in a restore": """
+        POST A/clusters/{cluster}/snapshots/{snapshot}/restore {"replace": true}
+        POST A/clusters/{cluster}/snapshots/{snapshot}/restore {"global_state": true}
+        POST A/clusters/{cluster}/snapshots/{snapshot}/restore {"feature_states": "kibana"}""",
     "add faults": "POST A/faults; DELETE A/faults; DELETE A/faults/{fault_id}",
     "manage projects, keys and agencies": """
         GET A/projects; POST A/projects; POST A/keys; POST A/keys/{ak}/rotate; DELETE A/keys/{ak}
