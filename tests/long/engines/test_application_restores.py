@@ -278,8 +278,11 @@ def test_a_check_reads_the_deprecations_of_elasticsearch_6(site_of: OpenSite) ->
 def test_a_restore_names_what_the_new_cluster_lacks(site_of: OpenSite) -> None:
     with site_of(OPENSEARCH_2, "lost") as site:
         (site.cluster.nodes[0].home / "config" / "synonyms.txt").write_text("tv, television\n")
-        filters = {"filter": {"same": {"type": "synonym", "synonyms_path": "synonyms.txt"}}}
-        site.app.admin("PUT articles", {"settings": {"number_of_replicas": 0, "analysis": filters}})
+        analysis = {
+            "filter": {"same": {"type": "synonym", "synonyms_path": "synonyms.txt"}},
+            "analyzer": {"default": {"tokenizer": "standard", "filter": ["same"]}},  # an unused filter reads no file
+        }
+        site.app.admin("PUT articles", {"settings": {"number_of_replicas": 0, "analysis": analysis}})
         site.run("snapshot", "create", "lost", "--name", "saved")
     with site_of(OPENSEARCH_2, "fresh", readonly=True) as site:
         assert "each data node needs synonyms.txt" in site.restore(code=1)
