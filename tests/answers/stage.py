@@ -195,6 +195,7 @@ class _Live(Stage):
         _empty(Path(self.facts.repositories))
         if self.facts.since(None):
             await self.do("DELETE _data_stream/*")
+            await self.do("DELETE _index_template/*")
         for name in (await self.send("GET _cluster/state/metadata"))["metadata"]["indices"]:
             if not name.startswith((".opendistro", ".security", ".tasks")):
                 await self.do(f"DELETE {name}")
