@@ -47,7 +47,7 @@ def foreign_snapshot(plan: RestorePlan) -> str:
     aliases = "" if plan.aliases or renamed else " Add any missing aliases yourself."
     return (
         "Shardlift did not save the templates, pipelines, scripts and aliases of this snapshot, so it cannot restore "
-        f"them individually.{aliases} --global-state restores all templates, pipelines and scripts"
+        f"them individually.{aliases} On the command line, --global-state restores all templates, pipelines and scripts"
     )
 
 
