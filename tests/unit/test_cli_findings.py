@@ -56,7 +56,7 @@ def test_a_few_keep_their_own_remedies(capsys) -> None:
     ],
 )
 def test_each_line_to_copy_is_exactly_what_the_tests_of_remedies_carry_out(remedy: str, capsys, monkeypatch) -> None:
-    monkeypatch.setenv("TTY_COMPATIBLE", "1")
+    monkeypatch.setenv("FORCE_COLOR", "1")
     monkeypatch.setenv("COLUMNS", "40")
     print_findings([found("rule", "n1", remedy)])
     lines = [line.strip() for line in capsys.readouterr().out.splitlines() if line.startswith(" " * 6)]
