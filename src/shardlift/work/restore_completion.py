@@ -167,9 +167,8 @@ class Completion:
         if skipped := [one for one in saved.unreadable if "ISM" in one]:
             found.append(f"Shardlift's account could not read the {' and '.join(skipped)} when it took this snapshot")
         if any("ISM" in one for one in current.unreadable):
-            found.append(
-                f"cannot check whether ISM will delete the restored indices; {self._remedy(HTTPStatus.FORBIDDEN)}"
-            )
+            remedy = f"if ISM's own index is available, {self._remedy(HTTPStatus.FORBIDDEN)}"
+            found.append(f"cannot check whether ISM will delete the restored indices; {remedy}")
         return found
 
     def _remedy(self, status: int | None) -> str:

@@ -268,9 +268,14 @@ def test_a_check_reads_the_deprecations_of_elasticsearch_6(site_of: OpenSite) ->
     dates = {"_doc": {"properties": {"time": {"type": "date", "format": "YYYY-MM-dd'T'HH:mm:ssZ"}}}}
     with site_of(ELASTICSEARCH_6, "shop") as site:
         site.app.admin("PUT _template/events", {"index_patterns": ["events-*"], "mappings": dates})
-        findings = site.shardlift("check", "shop", "--to", "elasticsearch:7.17.29", "--downtime", "--json")[1][
-            "findings"
-        ]
+        check = ("check", "shop", "--to", "elasticsearch:7.17.29", "--downtime", "--json")
+        findings = site.shardlift(*check)[1]["findings"]
+
+        (remedy,) = (one["remedy"] for one in findings if one["rule"] == "date_formats_compatible")
+        dates["_doc"]["properties"]["time"]["format"] = remedy.partition("for example, ")[2].split()[0]
+        site.app.admin("PUT _template/events", {"index_patterns": ["events-*"], "mappings": dates})
+        site.app.admin("PUT events-1/_doc/1", {"time": "2026-01-05T12:00:00+01:00"})
+        assert "date_formats_compatible" not in {one["rule"] for one in site.shardlift(*check)[1]["findings"]}
     assert any("TLS v1.0" in one["reason"] for one in findings if one["rule"] == "deprecations_resolved"), findings
     assert [one["subject"] for one in findings if one["rule"] == "date_formats_compatible"] == ["events"]
 

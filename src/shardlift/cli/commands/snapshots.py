@@ -18,6 +18,7 @@ from shardlift.cli.display.restores import followed, print_outcome, print_standi
 from shardlift.cli.options.common import ClusterRef
 from shardlift.errors import EngineError, NotFoundError, ShardliftError, UsageError
 from shardlift.model import SnapshotState
+from shardlift.summary.wording import sentence
 from shardlift.text.printed import command, named
 from shardlift.text.readable import counted, moment
 
@@ -175,7 +176,7 @@ def _post_confirmed(client: Client, path: tuple[str, ...], body: Document, targe
 def _confirm(consequence: str, cluster: str) -> None:
     if not at_terminal():
         raise UsageError(f"confirmation is required, because {consequence}", remedy="repeat the command with --yes")
-    Sheet(stderr()).headline("warn", f"{consequence[0].upper()}{consequence[1:]}.").print()
+    Sheet(stderr()).headline("warn", sentence(consequence)).print()
     require_name(cluster, f"Type {cluster} to continue", "nothing was changed")
 
 

@@ -95,15 +95,18 @@ def _headline(begun: Document, words: RestoreWords | None) -> tuple[str, str]:
     return words.state, sentence
 
 
-def _has_alias_problem(begun: Document) -> bool:
-    return any(one["kind"] == "alias" for one in begun.get("missing", ()))
+def _describe_aliases(begun: Document) -> str:
+    if begun["aliases"]:
+        return "as in the snapshot"
+    if any(old != new for old, new in begun["indices"].items()):
+        return "none, because the indices are renamed"
+    if begun.get("replaced"):  # they keep their current aliases
+        return ""
+    return "see below" if any(one["kind"] == "alias" for one in begun.get("missing", ())) else "not restored"
 
 
 def _facts(begun: Document) -> dict[str, object]:
     indices, size_bytes, left_out = begun["indices"], begun["total_bytes"], begun["left_out"]
-    renamed = any(old != new for old, new in indices.items())
-    aliases = "" if begun.get("replaced") else "see below" if _has_alias_problem(begun) else "not restored"
-    aliases = "none, because the indices are renamed" if renamed else aliases
     replaced = [
         *map(named, begun.get("replaced", ())),
         *["the global state"] * begun.get("global_state", False),
@@ -112,7 +115,7 @@ def _facts(begun: Document) -> dict[str, object]:
     return {
         "Indices": some([*map(named, indices.values())]),
         "Size": "" if size_bytes is None or not indices else f"{size(size_bytes)}, without replicas",
-        "Aliases": ("as in the snapshot" if begun["aliases"] else aliases) if indices else "",
+        "Aliases": _describe_aliases(begun) if indices else "",
         "Created": object_names(begun.get("created", ())),
         "Replaced": some(replaced),
         "Safety snapshot": begun.get("safety_snapshot")
