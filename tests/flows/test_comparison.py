@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -11,6 +12,7 @@ import pytest
 
 from shardlift.background.loops import Loops, running
 from shardlift.cli.commands.comparisons import comparison_sheet
+from shardlift.cli.options.query_file import read_query_file
 from shardlift.config.settings import Settings
 from shardlift.errors import BusyError, RefusedError, UsageError
 from shardlift.hosts.protocol import Sandbox
@@ -171,7 +173,8 @@ async def test_no_value_reaches_database_or_log_even_through_a_bug(slow: Slow, c
         (CompareRequest("opensearch:1.3.20"), RefusedError, "cannot start on the data"),
         (CompareRequest(NEW, on="nowhere"), UsageError, "no node of"),
         (CompareRequest(NEW, ("nothing*",)), UsageError, "there is no such index"),
-        (CompareRequest(NEW, queries="DELETE books"), UsageError, "line 1: it is no search"),
+        (CompareRequest(NEW, queries="DELETE books"), UsageError, "line 1: not a search"),
+        (CompareRequest(NEW, fail_on=("aplication",)), UsageError, "unknown kind of finding 'aplication'"),
         (CompareRequest(NEW, listen_s=1e9), UsageError, "so long"),
         (CompareRequest(NEW), RefusedError, "has no room for a sandbox: it has 1.0 GiB of free memory"),
     ],
@@ -184,7 +187,7 @@ async def test_a_request_that_cannot_work_stores_nothing(slow: Slow, request_, k
 
 
 async def with_outcome(slow: Slow):
-    """Return a comparison that has ended with one difference, and has kept its example."""
+    """Return a comparison that has ended with one difference, as 1f3a1b29 recorded it, and has kept its example."""
     service, job = slow.world.service, await slow.begin(replace(REQUEST, values=True))
     difference = Difference(
         Change.TOTAL, "Searches with min_score find other documents", "1,325 hits", "0 hits", "Choose it anew.",
@@ -217,11 +220,21 @@ async def test_only_the_owner_gets_values_and_only_on_request(slow: Slow) -> Non
     assert (await slow.world.call("GET", f"/api/v1{address}", {"values": "true"})).status_code == 403
     found = (await slow.world.call("GET", f"/api/v1{address}")).json()
     lines = [line.plain for line in comparison_sheet(found).lines]
-    assert lines[0].endswith("fail or find other documents: 1 cause.")
-    assert {"    2.19.4   1,325 hits", "Queries left out  1 in all. That is line 3 (it is no search)"} <= set(lines)
+    assert lines[0].endswith("1 finding affects your application.")
+    assert {"    2.19.4   1,325 hits", "Skipped queries  1 in total. line 3 (not a search)"} <= set(lines)
     checked = await slow.world.call("POST", f"/api/v1/clusters/{cluster}/checks", body={"image": NEW})
     (fact,) = (one for one in checked.json()["summary"]["facts"] if one["label"] == "Answers")
-    assert fact["answer"] == "Some requests fail or find other documents: 1 cause"
+    assert fact["answer"] == "1 finding affects your application"
+
+
+@pytest.mark.parametrize("word", ["лампа", "\t\r\n"])
+async def test_a_file_at_the_size_limit_reaches_the_server(slow: Slow, tmp_path: Path, word: str) -> None:
+    api, url, file = slow.world.api, f"/clusters/{slow.world.cluster.id}", tmp_path / "queries"
+    file.write_bytes(f"GET _count\n# {word * ((699 << 10) // len(word.encode()))}".encode())
+    owner, body = await entered(api, await page_link(api, api.app.state.owner_token)), read_query_file(file)
+    assert (await owner.press(f"{url}/compare", image=NEW, **body)).status_code == 303
+    request = {"content": json.dumps({"image": NEW, **body}), "headers": {"X-Auth-Token": api.app.state.owner_token}}
+    assert (await owner.post(f"/api/v1{url}/comparisons", **request)).status_code == 202
 
 
 async def test_the_page_begins_shows_and_stops_a_comparison(slow: Slow) -> None:

@@ -135,5 +135,5 @@ def compare(home: Path, folder: Path, to: str, *options: str) -> dict[str, Any]:
     code = begin(home, folder, to, "--json", *options).wait(_COMPARED_S)
     assert code in {0, 3}, (folder / "errors").read_text()
     found: dict[str, Any] = json.loads((folder / "output").read_text())
-    assert found.get("ok") is (code == 0), found
+    assert (found["gate"]["passed"] if found.get("gate") else found.get("ok")) is (code == 0), found
     return found

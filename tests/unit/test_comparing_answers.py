@@ -12,7 +12,8 @@ from hypothesis import strategies as st
 from shardlift.comparing.answers import answer_of, matches_in, of_matches, request_of
 from shardlift.comparing.findings import findings
 from shardlift.comparing.judge import Answers, comparable, judged, slower
-from shardlift.comparing.privacy import masked, shape_text
+from shardlift.comparing.privacy import masked
+from shardlift.comparing.shapes import shape_text
 from shardlift.model.comparison import Change, Origin, Query, Reply
 
 NAMES = {"shop", "title", "tag", "type", "sent", "date", "dd MMM yyyy"}
@@ -160,7 +161,7 @@ def test_equal_causes_are_one_finding_and_the_worst_comes_first() -> None:
     assert fails.new == "status 400: parse: failed to parse date field [?] with format [dd MMM yyyy]"
     assert "05 Dez 2020" in example.request
     assert "05 Dez 2020" in example.new
-    assert (scores.title, scores.queries) == ("Scores change by a common factor of 0.45", {"made": 3})
+    assert (scores.title, scores.queries) == ("Scores change, often by a factor of 0.45", {"made": 3})
 
 
 def secret_bodies(secret: str) -> list[dict]:
@@ -168,10 +169,17 @@ def secret_bodies(secret: str) -> list[dict]:
         {"query": {"term": {"type": secret}}},
         {"query": {"term": {"format": {"value": secret}}}},
         {"query": {"match": {"format": secret}}},
-        {"query": {"term": {f"labels.{secret}": 1}}},
-        {"query": {"terms": {secret: ["x"]}}},
+        {"query": {"terms": {"field": [secret]}}},
+        {"query": {"term": {"order": {"value": secret}}}},
+        {"query": {"wildcard": {"script": f"*{secret}*"}}},
+        {"sort": [{"price": {"missing": secret}}, {"order": {"missing": secret}}]},
+        {"aggs": {"a": {"filters": {"filters": [{"term": {"type": secret}}]}}}},
         {"aggs": {secret: {"filters": {"filters": {secret: {"query_string": {"query": secret}}}}}}},
-        {"query": {"script": {"script": {"source": secret, "params": {secret: {"format": secret}}}}}},
+        {
+            "query": {
+                "script": {"script": {"source": f'x == "{secret}" // {secret}', "params": {secret: {"format": secret}}}}
+            }
+        },
         {"query": {"more_like_this": {"like": [{"doc": {secret: secret}}]}}, "search_after": [secret]},
     ]
 
@@ -206,8 +214,8 @@ def test_a_shape_keeps_what_is_no_data() -> None:
         "query": {"regexp": {"tag": "~(cat)"}},
         "aggs": {"x": {"terms": {"field": "tag", "order": {"_term": "asc"}}}},
     }
-    assert shape_text(replace(MATCH, body=body, params={"q": "cat"}), NAMES) == (
-        '_search?q=? {"size": 0, "query": {"regexp": {"tag": "~?"}}, '
+    assert shape_text(replace(MATCH, body=body, params={"q": "cat"})) == (
+        '_search?q=? {"size": 0, "query": {"regexp": {"tag": "~(?)"}}, '
         '"aggs": {"?1": {"terms": {"field": "tag", "order": {"_term": "asc"}}}}}'
     )
 

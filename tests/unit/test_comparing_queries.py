@@ -2,83 +2,20 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from shardlift.comparing import choice
-from shardlift.comparing.answers import request_of
-from shardlift.comparing.made import made_for, with_min_score
+from shardlift.comparing.made import Coverage, made_for, with_min_score
 from shardlift.comparing.own import repeatable
-from shardlift.comparing.query_file import QueryFile
 from shardlift.model import BackupSeen, ClusterSettings
 from shardlift.model.comparison import Described, Origin, Query, Room
 from tests.support.clusters.observations import copy, index, seen
 
 GIB = 1 << 30
 NOW = datetime(2026, 1, 5, 2, 0, tzinfo=UTC)
-BODY = {"query": {"match": {"title": 'a "b" #1 // c'}}}
-TEXT = json.dumps(BODY)
-FORMS = {
-    "console": f"# shop\nGET /shop/_search\n{json.dumps(BODY, indent=2)}\n",
-    "console with comments": f"/* two\nlines */\npost shop/_search // why\n{TEXT[:-1]} # here\n}}",
-    "console with long text": 'GET shop/_search\n{"query": {"match": {"title": """a "b" #1 // c"""}}}',
-    "console with _msearch": f"GET shop/_msearch\n{{}}\n{TEXT}\n",
-    "_msearch": f'{{"index": ["shop"]}}\n{TEXT}\n',
-    "records with a path": json.dumps({"method": "POST", "path": "/shop/_search", "body": BODY}),
-    "records with an index": json.dumps({"index": "shop", "body": TEXT}),
-    "flat records": json.dumps({"index": "shop", **BODY}),
-    "a list": json.dumps([{"index": "shop", "body": BODY}], indent=0),
-}
-
-
-@pytest.mark.parametrize("saved", [str, lambda text: "\ufeff" + text.replace("\n", "\r\n")])
-@pytest.mark.parametrize("form", FORMS)
-def test_each_form_gives_the_same_search(form: str, saved) -> None:
-    file = QueryFile.of(saved(FORMS[form]))
-    assert ([(one.indices, one.endpoint, one.body) for one in file.queries], file.unread) == (
-        [(("shop",), ("_search",), BODY)],
-        {},
-    )
-
-
-def test_only_searches_are_taken_and_each_other_line_is_named() -> None:
-    lines = [
-        "DELETE shop",
-        "POST shop/_delete_by_query",
-        TEXT,
-        "PUT shop/_search",
-        "GET logs-*/_search?q=a",
-        "GET shop/_search",
-        '{"query": {"match": ',
-        "GET /*/_count",
-        "POST _bulk",
-        '{"delete": {"_id": "1"}}',
-    ]
-    file = QueryFile.of("\n".join(lines))
-    assert [(one.line, request_of(one).path) for one in file.queries] == [
-        (5, "/logs-%2A/_search?q=a&request_cache=false"),
-        (8, "/%2A/_count"),
-    ]
-    assert file.unread == dict.fromkeys((1, 2, 4, 9), "it is no search") | {7: "it is no valid JSON"}
-
-
-def test_a_broken_line_takes_no_other_one_with_it() -> None:
-    file = QueryFile.of("\n".join([TEXT[:-1], TEXT, "hello", '{"name": 1}', TEXT, '{"index": "shop"}']))
-    assert ([one.line for one in file.queries], sorted(file.unread)) == ([2, 5], [1, 3, 4, 6])
-
-
-@given(
-    st.lists(st.sampled_from([*FORMS.values(), "GET ", "/_search", "{", "}", "[", '"', '"""', "\n", "/*", "\0", ":"]))
-)
-def test_any_text_gives_only_requests_that_read(parts: list[str]) -> None:
-    for one in QueryFile.of("".join(parts)).queries:
-        request = request_of(repeatable(one, NOW))
-        assert (request.method, request.path.isprintable(), " " in request.path) == ("GET", True, False)
 
 
 def own(body: dict, origin: Origin = Origin.FILE, **params: str) -> Query:
@@ -107,7 +44,7 @@ def test_queries_are_made_from_real_values_wherever_a_document_has_them() -> Non
     mappings = {"properties": {"book": {"properties": {"title": title}}, "parts": parts}}
     sources = [{"book.title": "Red (fox)"}, {"book": [{"title": ["red", None]}], "parts": [{"n": 7}, {"n": "x"}]}]
     hits = [{"_id": str(at), "_routing": "r", "_source": one} for at, one in enumerate(sources)]
-    made = made_for("shop", mappings, ["own"], hits)
+    made = made_for(Described("shop", {"index.analysis.analyzer.own.type": "simple"}, mappings), hits, Coverage())
     bodies = {(one.label, one.field): one.body for one in made}
     assert bodies["match", "book.title"]["query"] == {"match": {"book.title": "red fox"}}
     assert bodies["regexp with ~", "book.title.raw"]["query"] == {"regexp": {"book.title.raw": r"~(Red\ \(fox\))"}}
@@ -120,8 +57,28 @@ def test_queries_are_made_from_real_values_wherever_a_document_has_them() -> Non
 
 def test_many_fields_of_one_kind_make_few_queries() -> None:
     mappings = {"properties": {f"f{at}": {"type": "keyword"} for at in range(1000)}}
-    made = made_for("shop", mappings, [], [{"_id": "1", "_source": {"f999": "a"}}])
+    made = made_for(Described("shop", {}, mappings), [{"_id": "1", "_source": {"f999": "a"}}], Coverage())
     assert {one.field for one in made} == {"", "f0", "f999"}
+
+
+def test_a_third_index_of_one_kind_gets_only_the_queries_that_depend_on_its_data() -> None:
+    coverage, mappings = Coverage(), {"properties": {"title": {"type": "text"}}}
+
+    def labels(name: str, source: dict, **settings: str) -> set[str]:
+        return {
+            one.label
+            for one in made_for(Described(name, settings, mappings), [{"_id": "1", "_source": source}], coverage)
+        }
+
+    assert ["match" in labels(name, {}) for name in "ab"] == [False, False]
+    assert ["match" in labels(name, {"title": "red"}) for name in "cd"] == [True, True]
+    assert labels("e", {"title": "red"}) == {"match_all", "exists", "the analyzer of a field", "a stored document"}
+    assert "match" in labels("f", {"title": "red"}, **{"index.version.created": "7100299"})
+
+
+@pytest.mark.parametrize("name", ["security-auditlog-2026.01.05", "top_queries-2026.01.05-1"])
+def test_audit_logs_and_query_insights_are_copied_only_by_name(name: str) -> None:
+    assert [bool(choice.unusable(index(name), one)) for one in ((), ("*",), (name,))] == [True, True, False]
 
 
 def cluster(sizes: dict[str, int], other_shape=(), **more):

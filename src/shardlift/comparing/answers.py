@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from http import HTTPStatus
@@ -11,6 +12,7 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from shardlift.model.comparison import Query, Reply, Request
+from shardlift.planning.restoring.dependencies import flatten
 
 _HITS_MAX, _PART_MAX = 1000, 200_000  # that an answer keeps: hits, and characters of a part
 WHOLE_HITS = 10
@@ -18,7 +20,17 @@ WHOLE_HITS = 10
 # They differ between versions, and no client depends on them; or they repeat what the scores say.
 _NOISE = frozenset({"_type", "doc_count_error_upper_bound", "max_score", "_score", "score", "_ignored"})
 _OF_PLACE = frozenset({"_index", "_id", "sort", "_shard", "_node", "_explanation"})
-_OF_SANDBOX = ("circuit_breaking_exception", "rejected_execution", "task_cancelled_exception")
+# The sandbox has little memory, no network, and a mostly read-only file system.
+_OF_SANDBOX = (
+    "circuit_breaking_exception", "rejected_execution", "task_cancelled_exception", "timeout_exception",
+    "out_of_memory_error", "no_shard_available", "unavailable_shards", "not_discovered_exception",
+    "unknown_host_exception", "connect_exception", "Network is unreachable", "Read-only file system",
+    "No space left on device",
+)  # fmt: skip
+_ABOUT_CODE = re.compile(
+    r"dynamic [gs]etter \[|(?:dynamic|member|static) method \[|cannot (?:resolve|cast) ", re.IGNORECASE
+)
+TOO_LARGE = "its response is larger than 4 MiB"
 _DECIDE_MATCHES = ("query", "min_score", "runtime_mappings")
 
 
@@ -36,7 +48,8 @@ class Hit:
 class Answer:
     """`known` is false if the sandbox could not answer, or not in time. `error`: the engine's words for a failure.
 
-    `total` is a lower bound unless `exact`. `parts`: aggregations, suggestions and tokens.
+    `total` is a lower bound unless `exact`. `parts`: aggregations, suggestions and tokens. `documents`: for
+    each input of an ingest pipeline, the flat fields of its output, or the error.
     """
 
     known: bool = True
@@ -49,6 +62,7 @@ class Answer:
     warnings: frozenset[str] = frozenset()
     took_ms: int | None = None
     too_large: bool = False
+    documents: tuple[Mapping[str, Any] | str, ...] = ()
 
     @property
     def good(self) -> bool:
@@ -72,6 +86,8 @@ def request_of(query: Query, *, may_write: bool = False) -> Request:
     Without `may_write`, the engine reads a document, and then refuses it because it has it already. That changes no
     segment.
     """
+    if query.creates_index:
+        return Request("PUT", path_of(query))
     if query.writes:
         return Request("PUT", path_of(query) if may_write else path_of(query, op_type="create"), query.body)
     uncached = {"request_cache": "false"} if query.endpoint == ("_search",) else {}
@@ -114,7 +130,9 @@ def answer_of(query: Query, reply: Reply) -> Answer:
     failures = body.get("_shards", {}).get("failures", ())
     if not accepted or failures:
         error = reason_of(failures[0].get("reason") if accepted else body.get("error")) or "no reason"
-        return Answer(not any(one in error for one in _OF_SANDBOX), reply.status, error, warnings=warnings)
+        return Answer(not _is_sandbox_failure(body), reply.status, error, warnings=warnings)
+    if query.simulates and not query.only_validates:
+        return _simulation(reply)
     hits = body.get("hits", {})
     total = hits.get("total", body.get("count"))
     return Answer(
@@ -128,6 +146,27 @@ def answer_of(query: Query, reply: Reply) -> Answer:
     )
 
 
+def _is_sandbox_failure(response: Mapping[str, Any] | None) -> bool:
+    errors = json.dumps([(response or {}).get(key) for key in ("error", "_shards")])
+    return any(one in errors for one in _OF_SANDBOX)
+
+
+def _simulation(reply: Reply) -> Answer:
+    """The response has null for a dropped document."""
+    results = [one or {} for one in reply.body.get("docs", ())]
+    documents = tuple(reason_of(one["error"]) if "error" in one else _output(one.get("doc", {})) for one in results)
+    errors = [one for one in documents if isinstance(one, str)]
+    known = not any(map(_is_sandbox_failure, results))
+    error = errors[0] if errors and (len(errors) == len(documents) or not known) else ""
+    return Answer(known, reply.status, error, warnings=frozenset(reply.warnings), documents=documents)
+
+
+def _output(document: Mapping[str, Any]) -> dict[str, Any]:
+    return {key: document.get(key) for key in ("_index", "_id", "_routing")} | dict(
+        flatten(document.get("_source", {}))
+    )
+
+
 def sharing(answer: Answer, earlier: Answer) -> Answer:
     """Return the answer with the parts of an earlier one that are equal, so that they need memory only once."""
     hits = earlier.hits if earlier.hits == answer.hits else answer.hits
@@ -137,16 +176,19 @@ def sharing(answer: Answer, earlier: Answer) -> Answer:
 def reason_of(error: Any) -> str:
     """Return the engine's words for an error: its root cause, and the innermost one if that says more.
 
-    The cause of a script's error can be any value that the script has read, so it is left out.
+    The cause of a script's error can be any value that the script has read, so it is left out unless it is
+    about the code.
     """
     if not isinstance(error, dict):
         return str(error or "")
     root = next(iter(error.get("root_cause") or ()), error)
-    inner = error
+    inner = (error.get("failed_shards") or [{}])[0].get("reason") or error
     while isinstance(inner.get("caused_by"), dict):
         inner = inner["caused_by"]
     said = f"{root.get('type')}: {root.get('reason') or ''}".removesuffix(": ")
-    silent = "script_exception" in json.dumps(error) or not inner.get("reason") or inner is error
+    if "script_exception" in json.dumps(error) and not _ABOUT_CODE.match(inner.get("reason") or ""):
+        return said if str(inner.get("type")) in said else f"{said}: {inner.get('type')}"
+    silent = not inner.get("reason") or inner is error
     return said if silent or inner["reason"] in said else f"{said}: {inner['reason']}"
 
 

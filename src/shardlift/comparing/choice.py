@@ -27,6 +27,7 @@ _HEAP_MIN_MIB, _HEAP_MAX_MIB, _MEMORY_PER_HEAP = 512, 1024, 3
 _KEPT_FREE = 0.02  # of the disk; beside the node's data, it is on top of what the low watermark keeps free
 _NAMES_MAX = 100
 _STREAM = re.compile(r"\.ds-(.{1,255}?)(?:-\d{4}\.\d\d\.\d\d)?-\d{6}")
+_PLUGIN_LOGS = ("security-auditlog-", "top_queries-")
 _OF_SHAPE = (
     "index.analysis.",
     "index.similarity.",
@@ -90,6 +91,11 @@ def private(index: IndexSeen) -> bool:
     return is_system(index) or _own_name(index.name).startswith(".")
 
 
+def shape_settings(index: Described) -> dict[str, Any]:
+    """Return the index settings that affect query results."""
+    return {key: value for key, value in index.settings.items() if key.startswith(_OF_SHAPE)}
+
+
 def _own_name(index: str) -> str:
     """Return the name of the index's data stream, or else its own."""
     found = _STREAM.fullmatch(index)
@@ -104,7 +110,7 @@ class Catalogue:
     names: dict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
 
     def add(self, index: Described) -> None:
-        settings = {key: value for key, value in index.settings.items() if key.startswith(_OF_SHAPE)}
+        settings = shape_settings(index)
         mappings = {key: value for key, value in index.mappings.items() if key != "_meta"}
         self.shapes[index.name] = hashlib.sha256(json.dumps([settings, mappings], sort_keys=True).encode()).hexdigest()
         for name in (index.name, _own_name(index.name), *index.aliases):
@@ -179,13 +185,19 @@ def choose(
     return Choice(tuple(chosen), frozenset(whole), left_out)
 
 
-def unusable(index: IndexSeen) -> str:
-    """Return why no comparison copies the index, empty if one may."""
+def unusable(index: IndexSeen, patterns: Sequence[str] = ()) -> str:
+    """Return why the index is not copied, empty if it may be. `patterns`: those of `--indices`."""
     if private(index):
         return "system indices are never copied"
+    if index.name.startswith(_PLUGIN_LOGS) and not any(_names_plugin_log(one, index.name) for one in patterns):
+        return "audit logs and query insights are not application data"
     if index.closed:
         return "it is closed"
     return "it reads from a snapshot" if index.searchable_snapshot else ""
+
+
+def _names_plugin_log(pattern: str, index: str) -> bool:
+    return pattern != "*" and fits(index, pattern)
 
 
 def _varied(names: Iterable[str]) -> list[str]:
@@ -204,10 +216,12 @@ def sample_index(index: Described) -> dict[str, Any]:
     return {"settings": {**settings, **AT_REST, "index.number_of_shards": shards}, "mappings": mappings}
 
 
-def omitted(reasons: Mapping[Any, str], more: Mapping[str, int] | None = None) -> tuple[Omitted, ...]:
-    """Return the names or line numbers, by their reason. `more`: how many without a name have each reason."""
-    names = defaultdict[str, list[str]](list, {reason: [] for reason in more or ()})
-    for name in sorted(reasons):
-        names[reasons[name]].append(str(name))
-    counts = more or {}
-    return tuple(Omitted(why, len(its) + counts.get(why, 0), tuple(its[:_NAMES_MAX])) for why, its in names.items())
+def omitted(reasons: Iterable[tuple[Any, str]]) -> tuple[Omitted, ...]:
+    """Group names or line numbers by their reason. Line 0 is only counted."""
+    groups = defaultdict[str, list[Any]](list)
+    for name, reason in sorted(reasons):
+        groups[str(reason)].append(name)
+    return tuple(
+        Omitted(reason, len(names), tuple(dict.fromkeys(str(one) for one in names if one))[:_NAMES_MAX])
+        for reason, names in groups.items()
+    )

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 _ALIKE_MAX, _FIELDS_MAX = 2, 60  # of one index; more fields of one kind find nothing new
+_INDEX_TIME_ONLY = frozenset({"fields", "copy_to", "meta", "ignore_above"})
 _CONTAINERS = frozenset({"object", "nested", "alias", "passthrough"})
 
 
@@ -24,6 +25,12 @@ class Field:
     @property
     def type(self) -> str:
         return str(self.mapping["type"])
+
+    @property
+    def kind(self) -> str:
+        """Equal for fields that handle a query in the same way."""
+        own = {key: value for key, value in self.mapping.items() if key not in _INDEX_TIME_ONLY}
+        return json.dumps([own, bool(self.nested)], sort_keys=True)
 
     def values(self, sources: Iterable[Mapping[str, Any]]) -> list[Any]:
         """Return its values in these documents, without those that mean that it has none."""
@@ -49,8 +56,7 @@ def typical(fields: Iterable[Field], sources: list[Mapping[str, Any]]) -> list[F
     """Return a few fields of each kind, those with values first. Fields of one kind have the same parameters."""
     seen, ranked = Counter[str](), []
     for one in sorted(fields, key=lambda field: not field.values(sources)):
-        own = {key: value for key, value in one.mapping.items() if key != "fields"}
-        seen[kind := json.dumps([own, bool(one.nested)], sort_keys=True)] += 1
+        seen[kind := one.kind] += 1
         if seen[kind] <= _ALIKE_MAX:
             ranked.append((seen[kind], one))
     return [one for _, one in sorted(ranked, key=lambda pair: pair[0])[:_FIELDS_MAX]]

@@ -9,30 +9,33 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 
 from shardlift.comparing import privacy
-from shardlift.comparing.answers import path_of
+from shardlift.comparing.answers import path_of, request_of
 from shardlift.comparing.judge import Seen
-from shardlift.model.comparison import Change, Difference, Example, Origin, Query
+from shardlift.comparing.shapes import HIDDEN, shape, shape_text
+from shardlift.model.comparison import Change, Difference, Example, Query, Source
+from shardlift.text.readable import some
 
-_NAMES_MAX, _REQUEST_MAX = 20, 2000
+_NAMES_MAX, _LINES_MAX, _REQUEST_MAX = 20, 1000, 2000
 _COMMON_MIN = 3  # so many queries make a factor of scores a common one
 _COMPLEMENT = re.compile(r'"(?:regexp|include|exclude)": [^}]{0,200}~|/[^/"]{0,200}~[^/"]{1,200}/')
 _NAMED = re.compile(r"\[(\w{1,40})\]")
 _MONTH_NAME = re.compile(r"failed to parse date field .{1,100} with format \[[^\]]{0,60}(?:MMM|E)")
-_OF_DATES = "Names of months and days come from Java. Before the upgrade, reindex with a format that has only numbers."
-_LOOK = "Look for this query in your application, and read the breaking changes."
+_OF_DATES = "Month and day names depend on Java's locale data. Before the upgrade, switch to a numeric date format."
+_REVIEW = "Check the breaking changes for this kind of query."
 _WORDS = {
-    Change.FAILS: ("fails", "Change the query as the engine says, before the upgrade."),
-    Change.WRITE: ("is refused", "Before the upgrade, change what clients write, or reindex with another mapping."),
-    Change.TOTAL: ("has another total", _LOOK),
-    Change.MATCHES: ("finds other documents", _LOOK),
-    Change.TOKENS: ("makes other tokens", "Searches then miss stored documents. Reindex right after the upgrade."),
-    Change.ORDER: ("has another order", "Look whether your application depends on this order."),
-    Change.BUCKETS: ("has other buckets or values", "Look whether reports and dashboards depend on them."),
-    Change.FORMAT: ("has another format", "Look whether your application reads or shows this part."),
-    Change.SCORES: ("has other scores", "The order stays. Look for limits and boosts that depend on their size."),
+    Change.FAILS: ("fails", "Fix the cause of this error before the upgrade."),
+    Change.WRITE: ("is rejected", "Before the upgrade, change what clients write, or reindex with a new mapping."),
+    Change.TOTAL: ("has a different hit count", _REVIEW),
+    Change.MATCHES: ("matches different documents", _REVIEW),
+    Change.TOKENS: ("produces different tokens", "Searches will miss stored documents. Reindex after the upgrade."),
+    Change.ORDER: ("returns a different order", "Check whether your application depends on this order."),
+    Change.BUCKETS: ("returns different buckets or values", "Check the reports and dashboards that use them."),
+    Change.FORMAT: ("returns different values", "Check whether your application reads or displays them."),
     Change.WARNING: ("gets a new warning", "It still works. Change it before the version that removes it."),
-    Change.SLOWER: ("is much slower", "Measure it on a cluster of real size: the sandbox is small."),
+    Change.SLOWER: ("is much slower", "Measure it on a full-size cluster, because the sandbox is small."),
 }
+_PIPELINE_FAILURE = ("rejects documents", "Fix the pipeline before the upgrade, or these writes will fail.")
+_TEMPLATE_FAILURE = ("cannot create an index", "Fix the template before the upgrade, or the next rollover will fail.")
 _FRAME = frozenset({"query", "size", "from", "aggs", "aggregations", "field", "value", "boost", "_source", "bool"})
 
 
@@ -46,34 +49,30 @@ class _Cause:
 
 
 def findings(seen: Iterable[tuple[Query, Seen]], names: Collection[str]) -> list[tuple[Difference, Example]]:
-    """Return one finding for each cause, the worst first; among equal ones, those of the application's own queries."""
-    pairs = sorted(seen, key=lambda pair: (pair[1].change.rank, list(Origin).index(pair[0].origin)))
-    factors = Counter(one.kind for _, one in pairs if one.change is Change.SCORES)
-    causes = [(_cause(query, one, names, factors), query, one) for query, one in pairs]
+    """Return one finding for each cause. Those of the application come first, and among them the worst."""
+    pairs = sorted(seen, key=lambda pair: (list(Source).index(pair[0].source), pair[1].change.rank))
+    scoring = _of_scores([(query, one) for query, one in pairs if one.scoring])
+    causes = [(scoring if one.scoring else _cause(query, one, names), query, one) for query, one in pairs]
     same = {cause.key: key for cause, query, one in causes if (key := _refused_words(query, one, names))}
     groups: dict[tuple[object, ...], tuple[_Cause, list[tuple[Query, Seen]]]] = {}
     for cause, query, one in causes:
         groups.setdefault(same.get(cause.key, cause.key), (cause, []))[1].append((query, one))
     # Two warnings that the same queries get, such as those for `from` and `to`, have one cause.
     distinct = {(group[0][1].change, *(id(query) for query, _ in group)): key for key, (_, group) in groups.items()}
-    return [_finding(*groups[key], names) for key in distinct.values()]
+    found = [_finding(*groups[key], names) for key in distinct.values()]
+    return sorted(found, key=lambda x: (not x[0].affects_application, not x[0].alters_results, x[0].change.rank))
 
 
-def _cause(query: Query, seen: Seen, names: Collection[str], factors: Counter[str]) -> _Cause:
-    change, text = seen.change, json.dumps([query.body, query.params])
+def _cause(query: Query, seen: Seen, names: Collection[str]) -> _Cause:
+    change, text = seen.change, json.dumps([query.body, query.params]) + query.scripts
     if seen.said:
-        named_months = _MONTH_NAME.search(seen.said) or (query.writes and "could not be parsed at index" in seen.said)
-        return _Cause((change, privacy.cause_of(seen.said, query, names)), remedy=_OF_DATES * bool(named_months))
+        of_date = change is Change.WRITE and "could not be parsed at index" in seen.said
+        remedy = _OF_DATES * bool(of_date or _MONTH_NAME.search(seen.said))
+        return _Cause((change, privacy.cause_of(seen.said, query, names)), remedy=remedy)
     if change in {Change.TOTAL, Change.MATCHES, Change.BUCKETS} and (known := _of_matches(text)):
         return known
-    if change is Change.SCORES:
-        return _of_scores(seen.kind, factors[seen.kind])
-    if change is Change.ORDER and seen.kind == "score":
-        remedy = "The parts of a query weigh differently now. Look at the top hits, and adjust the boosts."
-        return _Cause((change, seen.kind), "Other documents are at the top by score", remedy)
     if change is Change.FORMAT and seen.kind == "text":
-        remedy = "Names of months and days come from Java. If clients read them, use a format with numbers."
-        return _Cause((change, seen.kind), "Dates or numbers are written in another way", remedy)
+        return _Cause((change, seen.kind), "Dates or numbers are formatted differently", _OF_DATES)
     return _Cause((change, seen.kind, _subject(query, names)))
 
 
@@ -82,33 +81,38 @@ def _refused_words(query: Query, seen: Seen, names: Collection[str]) -> tuple[st
 
     An engine refuses one word in several ways, such as for one shard and for many.
     """
-    if seen.change is not Change.FAILS or not query.label:
+    if seen.change is not Change.FAILS or not query.label or query.objects:
         return ()
     words = set(_NAMED.findall(privacy.cause_of(seen.said, query, names)))
     return (query.label, *sorted(words)) if words else ()
 
 
-def _of_scores(factor: str, queries: int) -> _Cause:
-    if factor == "constant":
-        title = "Some queries now give each hit the score 1"
-    elif factor and queries >= _COMMON_MIN:
-        title = f"Scores change by a common factor of {factor}"
-    else:
-        title = "Scores change by several factors"
-    return _Cause((title,), title)
+def _of_scores(group: Sequence[tuple[Query, Seen]]) -> _Cause:
+    """Report only what was seen: the order of equal scores in the sandbox proves nothing about the cluster."""
+    factors = Counter(one.kind for _, one in group if one.change is Change.SCORES and one.kind)
+    parts = ["Some queries now give each hit the score 1."] * bool(factors.pop("constant", 0))
+    common = [factor for factor, queries in factors.most_common(1) if queries >= _COMMON_MIN]
+    if reordered := [query for query, one in group if one.reordered]:
+        lines = [str(line) for line in sorted({one.line for one in reordered if one.line})]
+        where = f", including line {some(lines)}" * bool(lines)
+        parts.append(f"The top hits changed for {len(reordered):,} of these queries{where}.")
+    parts.append("Review your top hits, boosts and score thresholds.")
+    return _Cause(
+        ("scores",), "Scores change" + "".join(f", often by a factor of {x}" for x in common), " ".join(parts)
+    )
 
 
 def _of_matches(text: str) -> _Cause | None:
     """Return the cause if the query has something that is known to change its matches."""
     if '"min_score"' in text:
-        remedy = "Scores have another size now. Choose each min_score anew, or do without it."
-        return _Cause(("min_score",), "Searches with min_score find other documents", remedy)
+        remedy = "The score scale has changed. Retune or remove min_score."
+        return _Cause(("min_score",), "Searches with min_score match different documents", remedy)
     if _COMPLEMENT.search(text):
         remedy = "Where ~ meant the complement, use must_not, or exclude in an aggregation."
-        return _Cause(("~",), "Regular expressions with ~ find other documents", remedy)
+        return _Cause(("~",), "Regular expressions with ~ match different documents", remedy)
     if '"terminate_after"' in text:
         remedy = "Do not rely on the total of a search with terminate_after."
-        return _Cause(("terminate_after",), "Searches with terminate_after have another total", remedy)
+        return _Cause(("terminate_after",), "Searches with terminate_after have a different hit count", remedy)
     return None
 
 
@@ -116,41 +120,47 @@ def _subject(query: Query, names: Collection[str]) -> str:
     """Return what the query is, in a few words without values."""
     if query.label:
         return query.label
+    if query.simulates:
+        return f"the {query.objects[0]}" if query.objects else "an ingest pipeline"
+    if called := [one for one in query.objects if one.startswith(("stored script", "search template"))]:
+        return f"a search with the {called[0]}"
     if query.endpoint[0] not in {"_search", "_count"}:
         return "a search with a type in its path"
-    words = [one for one in dict.fromkeys(privacy.keys_of(privacy.shape(query, names))) if one not in names]
-    parts = [one for one in words if one not in _FRAME and not one.startswith(privacy.HIDDEN)]
+    words = [one for one in dict.fromkeys(privacy.keys_of(shape(query))) if one not in names]
+    parts = [one for one in words if one not in _FRAME and not one.startswith(HIDDEN)]
     return f"a search with {', '.join(parts[:4])}" if parts else "a search"
 
 
 def _fields(query: Query, seen: Seen, names: Collection[str]) -> list[str]:
     if query.field:
         return [query.field]
-    found = (
-        re.findall(r"field \[([^\[\]]{1,200})\]", seen.said)
-        if query.writes
-        else privacy.keys_of(privacy.shape(query, names))
-    )
+    found = re.findall(r"field \[([^\[\]]{1,200})\]", seen.said) if query.writes else privacy.keys_of(shape(query))
     return [one for one in found if one in names and one not in _FRAME]
 
 
 def _finding(cause: _Cause, group: Sequence[tuple[Query, Seen]], names: Collection[str]) -> tuple[Difference, Example]:
     query, seen = group[0]
-    words, remedy = _WORDS[seen.change]
-    subject = next((one.label for one, _ in group if one.label), "") or _subject(query, names)
-    named = subject.split()[0] not in {"a", "the"}  # a word of the query language keeps its spelling
+    words, remedy = _WORDS.get(seen.change, ("", ""))
+    if seen.change.breaks and (query.simulates or query.creates_index):
+        words, remedy = _PIPELINE_FAILURE if query.simulates else _TEMPLATE_FAILURE
+    labels = (one.label for one, _ in group if one.source is Source.GENERATED and not query.objects)
+    subject = next(labels, "") or _subject(query, names)
+    named = subject.split()[0] not in {"a", "an", "the"}  # a word of the query language keeps its spelling
     difference = Difference(
-        seen.change,
+        min((one.change for _, one in group), key=lambda change: change.rank),
         cause.title or f"{subject if named else subject[0].upper() + subject[1:]} {words}",
         seen.old,
         ": ".join(filter(None, (seen.new, privacy.masked(seen.said, query, names)))),
         cause.remedy or remedy,
-        privacy.shape_text(query, names),
+        shape_text(query),
         dict(Counter(one.origin for one, _ in group)),
         tuple(dict.fromkeys(index for one, _ in group for index in one.indices))[:_NAMES_MAX],
         tuple(dict.fromkeys(field for one, its in group for field in _fields(one, its, names)))[:_NAMES_MAX],
-        tuple(sorted({one.line for one, _ in group if one.line}))[:_NAMES_MAX],
+        tuple(sorted({one.line for one, _ in group if one.line}))[:_LINES_MAX],
+        tuple(dict.fromkeys(label for one, _ in group for label in one.objects))[:_LINES_MAX],
+        dict(Counter(one.source for one, _ in group)),
+        seen.scoring,
     )
     old, new = seen.values or (seen.old, ": ".join(filter(None, (seen.new, seen.said))))
     body = json.dumps(query.body, ensure_ascii=False)[:_REQUEST_MAX]
-    return difference, Example(" ".join(("PUT" if query.writes else "GET", path_of(query), body)), old, new)
+    return difference, Example(" ".join((request_of(query).method, path_of(query), body)), old, new)

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import json
 import math
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any
 
 from shardlift.comparing.answers import WHOLE_HITS, Answer, Hit
+from shardlift.comparing.privacy import describe
 from shardlift.model.comparison import Change, Query
 from shardlift.text.readable import counted
 
@@ -19,9 +19,9 @@ _SCORE_SHARE, _ESTIMATE_SHARE = 0.02, 0.1
 _ESTIMATES = ("percentiles", "percentile_ranks", "cardinality", "median_absolute_deviation", "boxplot")
 _SLOWER_FACTOR, _SLOWER_MS = 10, 250
 _SHOWN = 5
-_LETTER, _DIGIT = re.compile(r"[^\W\d_]"), re.compile(r"\d")
 _CONTENT = frozenset(Change) - {Change.FAILS, Change.WRITE, Change.WARNING}
 _RANKING = frozenset({Change.ORDER, Change.SCORES})
+_RESULT_KEYS = frozenset({"key", "key_as_string", "value", "value_as_string", "count", "min", "max", "avg", "sum"})
 _MISSING = object()
 
 
@@ -41,7 +41,8 @@ class Answers:
 class Seen:
     """One difference of one query. `old`, `new`: without values. `values`: the same with them, if they add anything.
 
-    `said`: the words of the new engine, with values. `kind`: tells different causes of one change apart.
+    `said`: the words of the new engine, with values. `kind`: tells different causes of one change apart. `reordered`:
+    the hits have other positions, perhaps only among equal scores.
     """
 
     change: Change
@@ -50,6 +51,21 @@ class Seen:
     values: tuple[str, str] | None = None
     said: str = ""
     kind: str = ""
+    reordered: bool = False
+
+    @property
+    def scoring(self) -> bool:
+        return self.change is Change.SCORES or (self.change, self.kind) == (Change.ORDER, "score")
+
+
+@dataclass(slots=True)
+class Case:
+    """One request, the responses of both versions, and their differences."""
+
+    query: Query
+    old: Answers = field(default_factory=Answers)
+    new: Answers = field(default_factory=Answers)
+    seen: list[Seen] = field(default_factory=list)
 
 
 def comparable(old: Answers) -> bool:
@@ -58,7 +74,10 @@ def comparable(old: Answers) -> bool:
 
 
 def judged(query: Query, old: Answers, new: Answers) -> list[Seen]:
-    """Return the worst difference of the answers, and each new warning. The old ones must be `comparable`."""
+    """Return the worst difference in results, the worst in scores, and each new warning.
+
+    The old responses must be `comparable`.
+    """
     first, known = old.runs[0], [one for one in new.runs if one.known]
     noise = {seen.change for again in old.runs[1:] for seen in _differences(query, first, again)}
     if query.volatile or noise & {Change.TOTAL, Change.MATCHES}:
@@ -67,17 +86,43 @@ def judged(query: Query, old: Answers, new: Answers) -> list[Seen]:
         noise |= _RANKING
     found = [seen for one in known for seen in _differences(query, first, one)]
     found += _other_matches(old.matches, new.matches)
-    worst = min((one for one in found if one.change not in noise), key=lambda one: one.change.rank, default=None)
+    found += [seen for one in known for seen in _other_documents(old.runs, one)]
+    found = sorted((one for one in found if one.change not in noise), key=lambda one: one.change.rank)
+    worst = [one for one in found if not one.scoring][:1]
+    if not any(one.change.breaks for one in worst):
+        worst += [one for one in found if one.scoring][:1]
     warnings = {text for one in known if one.good for text in one.warnings}.difference(*(x.warnings for x in old.runs))
     warned = [Seen(Change.WARNING, "no such warning", "", said=one) for one in sorted(warnings)]
-    return [worst, *warned] if worst else warned
+    return [*worst, *warned]
+
+
+def _other_documents(old: Sequence[Answer], new: Answer) -> Iterator[Seen]:
+    """Compare the output of an ingest pipeline. A field that varies between the old runs, such as a time, is noise."""
+    rows = zip(old[0].documents, old[-1].documents, new.documents, strict=False)
+    usable = [(first, again, one) for first, again, one in rows if isinstance(first, dict) and isinstance(again, dict)]
+    if errors := [one for _, _, one in usable if isinstance(one, str)]:
+        yield Seen(
+            Change.WRITE, f"accepts {counted(len(usable), 'document')}", f"rejects {len(errors)}", said=errors[0]
+        )
+    noise = {name for first, again, _ in usable for name in first | again if first.get(name) != again.get(name)}
+    for first, _, one in usable:
+        if isinstance(one, dict):
+            for name in sorted((first.keys() | one.keys()) - noise):
+                if any(_changed(first.get(name), one.get(name), name, 0)):
+                    yield _other_value(Change.FORMAT, name, first.get(name), one.get(name), "output")
+
+
+def _other_value(change: Change, name: str, before: Any, after: Any, kind: str = "") -> Seen:
+    old, new = describe(before), describe(after)
+    values = _json(before), "nothing" if after is _MISSING else _json(after)
+    return Seen(change, f"{name}: {old}", f"{name}: {'a different value' if old == new else new}", values, kind=kind)
 
 
 def slower(old: Answers, new: Answers, usual_factor: float) -> Seen | None:
     """Return it if even the best run is much slower. `usual_factor`: of most queries; it shows a busy host."""
     before, after = old.least_ms, new.least_ms
     if before is not None and new.runs and not any(one.known or one.error or one.too_large for one in new.runs):
-        return Seen(Change.SLOWER, f"{before:,} ms", "no whole answer in time")
+        return Seen(Change.SLOWER, f"{before:,} ms", "timed out in the sandbox")
     if before is None or after is None or after - before < _SLOWER_MS * max(usual_factor, 1):
         return None
     if after < max(before, 1) * _SLOWER_FACTOR * max(usual_factor, 1):
@@ -86,23 +131,27 @@ def slower(old: Answers, new: Answers, usual_factor: float) -> Seen | None:
 
 
 def _differences(query: Query, old: Answer, new: Answer) -> Iterator[Seen]:
+    if new.documents:
+        return
     if new.error:
-        fine = "accepted" if query.writes else "an answer" if old.total is None else _hits(old)
+        fine = "succeeds" if old.total is None else _hits(old)
         yield Seen(Change.WRITE if query.writes else Change.FAILS, fine, f"status {new.status}", said=new.error)
         return
     if (old.total, old.exact) != (new.total, new.exact):
         bound = not (old.exact and new.exact) and _may_be_equal(old, new) and _may_be_equal(new, old)
         yield Seen(Change.FORMAT if bound else Change.TOTAL, _hits(old), _hits(new), kind="total" * bound)
     elif old.has_all_hits and {one.id for one in old.hits} != {one.id for one in new.hits}:
-        yield Seen(Change.MATCHES, _hits(old), "as many, but others", (_ids(old.hits), _ids(new.hits)))
+        yield Seen(
+            Change.MATCHES, _hits(old), "the same number, but different documents", (_ids(old.hits), _ids(new.hits))
+        )
     elif len(old.hits) != len(new.hits):  # such as with `collapse` or `search_after`
         yield Seen(Change.MATCHES, f"a page of {_count(len(old.hits))}", f"a page of {_count(len(new.hits))}")
     yield from _ranking(query, old.hits, new.hits)
     again = {one.id: one for one in new.hits[:WHOLE_HITS]}
     for hit in (one for one in old.hits if one.id in again):
         for name, part in hit.content.items():
-            for _, before, after in _changed(part, again[hit.id].content.get(name), name, 0):
-                yield _other_format(name, before, after, is_text=name == "fields")
+            for key, before, after in _changed(part, again[hit.id].content.get(name), name, 0):
+                yield _other_value(Change.FORMAT, key if key == name else f"{name}.{key}", before, after, name)
     for name, part in old.parts.items():
         yield from _other_part(query, name, part, new.parts.get(name))
 
@@ -117,7 +166,7 @@ def _other_matches(old: tuple[int, float] | None, new: tuple[int, float] | None)
     if old[0] != new[0]:
         yield Seen(Change.TOTAL, _count(old[0]), _count(new[0]))
     elif not math.isclose(old[1], new[1], rel_tol=1e-14):
-        yield Seen(Change.MATCHES, _count(old[0]), "as many, but others")
+        yield Seen(Change.MATCHES, _count(old[0]), "the same number, but different documents")
 
 
 def _ranking(query: Query, old: Sequence[Hit], new: Sequence[Hit]) -> Iterator[Seen]:
@@ -128,9 +177,10 @@ def _ranking(query: Query, old: Sequence[Hit], new: Sequence[Hit]) -> Iterator[S
     skips = bool(query.body.get("from") or query.params.get("from") or query.body.get("search_after"))
     if not _same_order(old, new, skips=skips):
         moved = sum(one.id != other.id for one, other in zip(old, new, strict=False))
-        said = f"{moved} of them are at another place, or gone"
+        said = f"{moved} of them have moved or are gone"
         kind = "score" if by_score else "sort"
-        yield Seen(Change.ORDER, f"the first {counted(len(old), 'hit')}", said, (_ids(old), _ids(new)), kind=kind)
+        page = f"the first {counted(len(old), 'hit')}"
+        yield Seen(Change.ORDER, page, said, (_ids(old), _ids(new)), kind=kind, reordered=True)
     elif not same_keys:
         values = _json([one.sort for one in old[:_SHOWN]]), _json([one.sort for one in new[:_SHOWN]])
         yield Seen(Change.FORMAT, "sort values", "others", values, kind="sort")
@@ -143,7 +193,10 @@ def _ranking(query: Query, old: Sequence[Hit], new: Sequence[Hit]) -> Iterator[S
         constant = all(after == 1 for _, after in pairs)
         common = max(factors) - min(factors) <= _SCORE_SHARE * factors[0]
         kind = "constant" if constant else f"{factors[0]:.2g}" if common else ""
-        yield Seen(Change.SCORES, f"score {pairs[0][0]:.4g}", f"score {pairs[0][1]:.4g}", kind=kind)
+        reordered = [one.id for one in old] != [one.id for one in new]
+        yield Seen(
+            Change.SCORES, f"score {pairs[0][0]:.4g}", f"score {pairs[0][1]:.4g}", kind=kind, reordered=reordered
+        )
 
 
 def _same_order(old: Sequence[Hit], new: Sequence[Hit], *, skips: bool) -> bool:
@@ -165,8 +218,9 @@ def _other_part(query: Query, name: str, old: Any, new: Any) -> Iterator[Seen]:
         return
     estimated = any(f'"{one}"' in json.dumps(query.body) for one in _ESTIMATES)
     for key, before, after in _changed(old, new, name, _ESTIMATE_SHARE * estimated):
+        place = f"{name}, {key}" if key in _RESULT_KEYS else name  # other keys can be values
         if key.endswith("_as_string") or after is _MISSING:
-            yield _other_format(name, before, after, is_text=key.endswith("_as_string"))
+            yield _other_value(Change.FORMAT, place, before, after, name if after is _MISSING else "text")
         elif isinstance(before, list | dict) and isinstance(after, list | dict):
             thing = "bucket" if key == "buckets" else "item"
             values = _json(before), _json(after)
@@ -174,19 +228,11 @@ def _other_part(query: Query, name: str, old: Any, new: Any) -> Iterator[Seen]:
         elif key == "doc_count" and isinstance(before, int) and isinstance(after, int):
             yield Seen(Change.BUCKETS, f"a bucket of {before:,} documents", f"{after:,} documents")
         else:
-            yield Seen(Change.BUCKETS, f"a value in {name}", "another one", (_json(before), _json(after)))
+            yield _other_value(Change.BUCKETS, place, before, after)
 
 
 def _tokens(part: Any) -> list[tuple[str, int]]:
     return [(one["token"], one["position"]) for one in part or () if isinstance(one, dict)]
-
-
-def _other_format(name: str, before: Any, after: Any, *, is_text: bool) -> Seen:
-    values = _json(before), "nothing" if after is _MISSING else _json(after)
-    if is_text and isinstance(before, str) and isinstance(after, str):
-        old, new = (_DIGIT.sub("9", _LETTER.sub("a", one[:40])) for one in (before, after))
-        return Seen(Change.FORMAT, f"a text like {old}", "another one" if old == new else new, values, kind="text")
-    return Seen(Change.FORMAT, name, "a part is missing" if after is _MISSING else "another content", values, kind=name)
 
 
 def _changed(old: Any, new: Any, key: str, share: float) -> Iterator[tuple[str, Any, Any]]:

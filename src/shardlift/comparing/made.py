@@ -6,22 +6,26 @@ query that the present version refuses is not compared.
 
 from __future__ import annotations
 
+import json
 import math
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from shardlift.comparing.choice import shape_settings
 from shardlift.comparing.fields import Field, fields_of, typical
-from shardlift.model.comparison import Origin, Query
+from shardlift.model.comparison import Described, Origin, Query
+from shardlift.planning.restoring.dependencies import flatten
 
 Body = dict[str, Any]
 Hits = Sequence[Mapping[str, Any]]
 _Made = Iterator[tuple[str, Body]]
 
 MATCH = "match"
-_WRITTEN_MAX, _TEXTS_MAX = 10, 5
+_ANALYZER = "index.analysis.analyzer."
+_WRITTEN_MAX, _TEXTS_MAX, _PLACES_MAX, _NEIGHBOURS = 10, 5, 2, 5
 _TERM_MAX, _TEXT_MAX = 100, 1000  # characters
 _DISTINCT_FOR_PERCENTILES = 30  # with fewer values, an estimate jumps between them
 _SHARE_OF_SCORE = 0.75
@@ -31,20 +35,44 @@ _NUMBERS = ("long", "integer", "short", "byte", "double", "float", "half_float",
 _WITHOUT_VALUES = "The quick brown Fox's 2 e-mails"
 
 
-def made_for(index: str, mappings: Mapping[str, Any], analyzers: Sequence[str], hits: Hits) -> list[Query]:
-    """Return the queries for an index. `analyzers`: those of its settings. `hits`: documents, as a search has them."""
+class Coverage:
+    """Generated queries test the engine, so each runs on only a few fields of one kind in the whole comparison."""
+
+    def __init__(self) -> None:
+        self._places = defaultdict[tuple[object, ...], set[tuple[str, str]]](set)
+
+    def admits(self, query: Query, *kind: object) -> bool:
+        places, place = self._places[query.label, *kind], (query.indices[0], query.field)
+        if len(places) < _PLACES_MAX:
+            places.add(place)
+        return place in places
+
+
+def made_for(index: Described, hits: Hits, coverage: Coverage) -> list[Query]:
+    """Return the queries for an index. `hits`: documents, as a search has them."""
     sources = [hit["_source"] for hit in hits if "_source" in hit]
-    fields = typical(fields_of(mappings), sources)
+    fields = typical(fields_of(index.mappings), sources)
+    settings = json.dumps(shape_settings(index), sort_keys=True)
 
     def query(label: str, body: Body, field: str = "") -> Query:
-        return Query(Origin.MADE, (index,), {"_source": False, **body}, label=label, field=field)
+        return Query(Origin.MADE, (index.name,), {"_source": False, **body}, label=label, field=field)
 
-    found = [query(label, body) for label, body in _of_index(fields, sources)]
+    found = [query("match_all", {"_source": True, "track_total_hits": True})]
+    general = (query(label, body) for label, body in _of_index(fields, sources))
+    found += [each for each in general if coverage.admits(each, settings, bool(sources))]
     for one in fields:
         values = one.values(sources)
-        made = [("exists", _where({"exists": {"field": one.path}})), *_BY_TYPE.get(one.type, _none)(one.path, values)]
-        found += [query(label, body, one.path) for label, plain in made if (body := _inside(one.nested, plain))]
-    return [*found, *_analyses(index, fields, analyzers, sources), *_writes(index, fields, hits)]
+        made = [*_BY_TYPE.get(one.type, _none)(one.path, values), *_of_special_field(one, values, sources)]
+        # Whether a field exists depends on its data, such as a text without tokens.
+        for label, plain in [("exists", _where({"exists": {"field": one.path}})), *made]:
+            each = query(label, body, one.path) if (body := _inside(one.nested, plain)) else None
+            if each and (label == "exists" or coverage.admits(each, settings, one.kind, bool(values))):
+                found.append(each)
+    return [*found, *_analyses(index.name, fields, analyzers_of(index), sources), *_writes(index.name, fields, hits)]
+
+
+def analyzers_of(index: Described) -> list[str]:
+    return sorted({key.removeprefix(_ANALYZER).split(".")[0] for key in index.settings if key.startswith(_ANALYZER)})
 
 
 def with_min_score(query: Query, scores: Sequence[float]) -> Query | None:
@@ -87,7 +115,6 @@ def _terms(values: Sequence[Any]) -> list[Any]:
 
 
 def _of_index(fields: Sequence[Field], sources: Sequence[Mapping[str, Any]]) -> _Made:
-    yield "match_all", {"_source": True, "track_total_hits": True}
     yield "a sort by _id", {"sort": ["_id"]}
     yield "the query type", _where({"type": {"value": "_doc"}})
     plain = [one for one in fields if not one.nested]
@@ -216,12 +243,68 @@ def _completion(path: str, values: Sequence[Any]) -> _Made:
         yield "completion", {"size": 0, "suggest": {"a": {"prefix": word[:2], "completion": {"field": path}}}}
 
 
+def _flat_object(path: str, values: Sequence[Any]) -> _Made:
+    leaves = (pair for one in values if isinstance(one, dict) for pair in flatten(one, f"{path}."))
+    for key, term in [(key, str(leaf)) for key, leaf in leaves if _terms([leaf])][:1]:
+        yield "term on a flat object", _where({"term": {path: term}})
+        yield "exists on a flat object's key", _where({"exists": {"field": key}})
+        for kind, value in (
+            ("term", term),
+            ("match", term),
+            ("prefix", term[:2]),
+            ("range", {"gte": term, "lte": term}),
+        ):
+            yield f"{kind} on a flat object's key", _where({kind: {key: value}})
+
+
+def _of_special_field(field: Field, values: Sequence[Any], sources: Sequence[Mapping[str, Any]]) -> _Made:
+    """These queries need the mapping or whole documents."""
+    if field.type in {"knn_vector", "dense_vector"} and values:
+        length = field.mapping.get("dimension", field.mapping.get("dims"))
+        yield from _vector(field, next(filter(None, (field.values([one]) for one in sources)))[:length])
+    for parent, children in list(field.mapping.get("relations", {}).items())[:_PLACES_MAX]:
+        child = children if isinstance(children, str) else children[0]
+        yield "has_child", _where({"has_child": {"type": child, "query": {"match_all": {}}}})
+        yield "has_parent", _where({"has_parent": {"parent_type": parent, "query": {"match_all": {}}}})
+        yield "a children aggregation", _aggregated({"children": {"type": child}})
+    if field.type == "percolator":
+        for stored in values[:_TEXTS_MAX]:
+            yield "percolate", _where({"percolate": {"field": field.path, "document": dict(_wanted_terms(stored))}})
+
+
+def _vector(field: Field, vector: Sequence[Any]) -> _Made:
+    if field.type == "knn_vector":
+        yield "knn", _where({"knn": {field.path: {"vector": vector, "k": _NEIGHBOURS}}})
+        params = {"field": field.path, "query_value": vector, "space_type": "l2"}
+        script = {"lang": "knn", "source": "knn_score", "params": params}
+    else:
+        yield "knn", {"knn": {"field": field.path, "query_vector": vector, "k": _NEIGHBOURS, "num_candidates": 100}}
+        script = {"source": "1 / (1 + l2norm(params.to, params.field))", "params": {"to": vector, "field": field.path}}
+    yield (
+        "an exact vector search",
+        _where({"script_score": {"query": {"exists": {"field": field.path}}, "script": script}}),
+    )
+
+
+def _wanted_terms(clause: Any, kind: str = "") -> Iterator[tuple[str, Any]]:
+    """Yield the fields of a document that is likely to match a stored query."""
+    for one in clause if isinstance(clause, list) else ():
+        yield from _wanted_terms(one)
+    for key, value in clause.items() if isinstance(clause, dict) else ():
+        if kind in {"term", "terms", "match", "match_phrase", "prefix", "range"}:
+            options = value if isinstance(value, dict) else {"value": value}
+            yield from ((key, options[name]) for name in ("value", "query", "gte", "lte") if name in options)
+        elif key != "must_not":
+            yield from _wanted_terms(value, key)
+
+
 _BY_TYPE: Mapping[str, Callable[[str, Sequence[Any]], _Made]] = {
     **dict.fromkeys(("text", "match_only_text", "search_as_you_type"), _text),
     **dict.fromkeys(("keyword", "wildcard", "constant_keyword"), _keyword),
     **dict.fromkeys(("boolean", "ip", "version"), _exact),
     **dict.fromkeys(_NUMBERS, _number),
     **dict.fromkeys(("date", "date_nanos"), _date),
+    **dict.fromkeys(("flat_object", "flattened"), _flat_object),
     "geo_point": _place,
     "completion": _completion,
 }

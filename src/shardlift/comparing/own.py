@@ -9,16 +9,18 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
+from shardlift.comparing.shapes import shape
 from shardlift.model.comparison import Origin, Query
 
 # These only say how an answer is delivered, or name something that the sandbox does not have.
 _DROPPED = frozenset({
     "scroll", "pit", "timeout", "profile", "preference", "request_cache", "filter_path", "format", "pretty", "human",
-    "error_trace", "keep_alive", "keep_on_completion", "wait_for_completion_timeout", "search_pipeline",
+    "error_trace", "keep_alive", "keep_on_completion", "wait_for_completion_timeout", "slice",
 })  # fmt: skip
 _NOW = re.compile(r"now((?:[-+/]\d{0,9}[yMwdhHms]){0,9})")
 _CHANGING = re.compile(r'(?:["\[{:<>=]|TO )now(?:["\]}]|[-+/]\w| TO)|"random_s(?:core|ampler)"')
 _BOUNDS = ("gt", "gte", "lt", "lte", "from", "to")
+_DIGITS = re.compile(r"\d+")
 _ISO = "strict_date_optional_time"
 
 _Change = Callable[[dict[str, Any]], dict[str, Any]]
@@ -28,17 +30,17 @@ def repeatable(query: Query, now: datetime) -> Query:
     """Return the query with a fixed time for `now` in its ranges. If time or chance still matter, it is volatile."""
     body = {key: value for key, value in query.body.items() if key not in _DROPPED}
     params = {key: value for key, value in query.params.items() if key not in _DROPPED}
-    if query.origin is Origin.CAUGHT:
+    if query.origin is Origin.CAUGHT or query.logged:
         body = _each(_each(body, "range", _as_clients_write), "geo_bounding_box", _without_default_type)
     body = _each(body, "range", lambda clause: _at_time(clause, f"{now:%Y-%m-%dT%H:%M:%S}Z"))
-    return replace(query, body=body, params=params, volatile=bool(_CHANGING.search(json.dumps([body, params]))))
+    volatile = bool(_CHANGING.search(json.dumps([body, params]) + query.scripts))
+    return replace(query, body=body, params=params, volatile=volatile)
 
 
-def outline(value: Any) -> Any:
-    """Return JSON that is equal for queries that differ only in their values."""
-    if isinstance(value, dict):
-        return {key: one if key == "field" else outline(one) for key, one in value.items()}
-    return sorted({json.dumps(outline(one)) for one in value}) if isinstance(value, list) else None
+def shape_key(query: Query) -> str:
+    """Return a text that is equal for queries that differ only in their values, their page and their index's number."""
+    body = {key: one for key, one in shape(query).items() if key not in {"from", "size"}}
+    return json.dumps([sorted({_DIGITS.sub("", one) for one in query.indices}), body])
 
 
 def _each(value: Any, name: str, change: _Change) -> Any:

@@ -84,13 +84,14 @@ _RESTORE: Mapping[EngineKind, _Role] = {
     EngineKind.ELASTICSEARCH: {"cluster": [], "indices": [{"names": ["*"], "privileges": ["manage"]}]},
 }
 
-# A comparison reads a sample of each index that no snapshot gives it.
+# A comparison reads a sample of each index that no snapshot gives it, and the filters of aliases.
+_GET_ALIASES = "indices:admin/aliases/get"
 _SAMPLES: Mapping[EngineKind, _Role] = {
     EngineKind.OPENSEARCH: {
         "cluster_permissions": ["indices:data/read/scroll*"],
-        "index_permissions": [{"index_patterns": ["*"], "allowed_actions": ["indices:data/read/search"]}],
+        "index_permissions": [{"index_patterns": ["*"], "allowed_actions": ["indices:data/read/search", _GET_ALIASES]}],
     },
-    EngineKind.ELASTICSEARCH: {"cluster": [], "indices": [{"names": ["*"], "privileges": ["read"]}]},
+    EngineKind.ELASTICSEARCH: {"cluster": [], "indices": [{"names": ["*"], "privileges": ["read", _GET_ALIASES]}]},
 }
 
 

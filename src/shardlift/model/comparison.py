@@ -6,8 +6,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Collection, Mapping
+from dataclasses import astuple, dataclass, field
 from enum import StrEnum, auto
 from typing import Any
 
@@ -28,6 +28,23 @@ class Origin(StrEnum):
     FILE = auto()
     CAUGHT = auto()
     MADE = auto()
+
+
+class Source(StrEnum):
+    """What a request tests. The last three divide `Origin.MADE`, whose values are promised.
+
+    `OBJECTS`: scripts, pipelines, templates and aliases. `DOCUMENTS`: stored ones, indexed and analyzed again.
+    """
+
+    FILE = auto()
+    CAPTURED = auto()
+    OBJECTS = auto()
+    DOCUMENTS = auto()
+    GENERATED = auto()
+
+
+APPLICATION = frozenset(Source) - {Source.GENERATED}
+SOURCES = {Origin.FILE: Source.FILE, Origin.CAUGHT: Source.CAPTURED, Origin.MADE: Source.GENERATED}
 
 
 class Change(StrEnum):
@@ -55,12 +72,17 @@ class Change(StrEnum):
         """Whether something fails, or finds other documents."""
         return self.rank < Change.ORDER.rank
 
+    @property
+    def alters_results(self) -> bool:
+        return self.rank < Change.SCORES.rank
+
 
 @dataclass(frozen=True, slots=True)
 class Query:
     """What both versions get. `indices`: names or patterns, none for all. `endpoint`: the rest of the path.
 
     `label`, `field`: what a made query tries. `line`: in the operator's file. `volatile`: its hits vary anyway.
+    `logged`: it is from a slow log. `objects`: labels of the stored objects that it uses. `scripts`: their source.
     """
 
     origin: Origin
@@ -72,6 +94,26 @@ class Query:
     field: str = ""
     line: int = 0
     volatile: bool = False
+    logged: bool = False
+    objects: tuple[str, ...] = ()
+    scripts: str = ""
+    creates_index: bool = False
+
+    @property
+    def source(self) -> Source:
+        if self.origin is Origin.MADE and self.objects:
+            return Source.OBJECTS
+        return Source.DOCUMENTS if self.writes or self.endpoint == ("_analyze",) else SOURCES[self.origin]
+
+    @property
+    def simulates(self) -> bool:
+        """Whether it runs documents through an ingest pipeline."""
+        return self.endpoint[-1] == "_simulate"
+
+    @property
+    def only_validates(self) -> bool:
+        """Whether it has the definition of an ingest pipeline, but no input."""
+        return self.simulates and self.volatile
 
     @property
     def writes(self) -> bool:
@@ -146,7 +188,8 @@ class Omitted:
 class Difference:
     """All queries that differ for one cause. `queries`: how many, by their origin. `lines`: in the operator's file.
 
-    `shape`, `old` and `new` are one of them and its answers, without values.
+    `shape`, `old` and `new` are one of them and its answers, without values. `scoring`: the finding about scores and
+    the order that follows from them. `sources`: empty in the records of 1f3a1b29.
     """
 
     change: Change
@@ -159,6 +202,33 @@ class Difference:
     indices: tuple[str, ...] = ()
     fields: tuple[str, ...] = ()
     lines: tuple[int, ...] = ()
+    objects: tuple[str, ...] = ()
+    sources: Mapping[Source, int] = field(default_factory=dict)
+    scoring: bool = False
+
+    @property
+    def by_source(self) -> Mapping[Source, int]:
+        of_data = {Origin.MADE: Source.DOCUMENTS} if self.change in {Change.WRITE, Change.TOKENS} else {}
+        return self.sources or {(SOURCES | of_data)[origin]: count for origin, count in self.queries.items()}
+
+    @property
+    def affects_application(self) -> bool:
+        return self.by_source.keys() != {Source.GENERATED}
+
+    @property
+    def alters_results(self) -> bool:
+        return self.change.alters_results and not self.scoring
+
+
+@dataclass(frozen=True, slots=True)
+class Tally:
+    """Numbers of requests. `different`, `rescored` and `warned` are among the `compared` ones, and may overlap."""
+
+    compared: int = 0
+    different: int = 0
+    rescored: int = 0
+    warned: int = 0
+    not_compared: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,10 +250,21 @@ class Outcome:
     compared: Mapping[Origin, int] = field(default_factory=dict)
     differences: tuple[Difference, ...] = ()
     notes: tuple[str, ...] = ()
+    tallies: Mapping[Source, Tally] = field(default_factory=dict)
+    objects_left_out: tuple[Omitted, ...] = ()
 
     @property
-    def breaks(self) -> bool:
-        return any(one.change.breaks for one in self.differences)
+    def ok(self) -> bool:
+        """The verdict without a gate."""
+        return bool(self.compared) and not any(one.change.breaks for one in self.differences)
+
+    @property
+    def failed_to_start(self) -> bool:
+        return any(one.change is Change.START for one in self.differences)
+
+    def total(self, sources: Collection[Source]) -> Tally:
+        rows = [astuple(tally) for source, tally in self.tallies.items() if source in sources]
+        return Tally(*map(sum, zip(*rows, strict=True)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,6 +273,7 @@ class Comparison:
 
     `node`: the sandbox is on its host. `patterns`: of indices; none for one of each shape. `listen_s`: None while the
     sandbox starts. `file_digest`: of the operator's queries, empty without any. `unread`: the lines that are no query.
+    `fail_on`: the selectors of the gate, if there is one.
     """
 
     source: str
@@ -202,3 +284,4 @@ class Comparison:
     file_digest: str = ""
     unread: tuple[Omitted, ...] = ()
     outcome: Outcome | None = None
+    fail_on: tuple[str, ...] = ()

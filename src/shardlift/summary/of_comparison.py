@@ -5,8 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 
+from shardlift.comparing.gate import gate_failures
 from shardlift.model import Cluster, Image
-from shardlift.model.comparison import Change, Comparison, Difference, Omitted, Origin, Outcome
+from shardlift.model.comparison import (
+    APPLICATION,
+    SOURCES,
+    Comparison,
+    Difference,
+    Omitted,
+    Origin,
+    Outcome,
+    Source,
+    Tally,
+)
 from shardlift.model.job import Job
 from shardlift.service.operations import Operation
 from shardlift.summary.data import Fact, State, Summary
@@ -14,12 +25,15 @@ from shardlift.summary.wording import at_time, count, joined, message, named, ro
 from shardlift.text.printed import command
 from shardlift.text.readable import release_name, some
 
-_ORIGINS = {
-    Origin.FILE: "of your file",
-    Origin.CAUGHT: "caught from the cluster",
-    Origin.MADE: "made from the mappings",
+_SOURCES = {  # as a label, and after a number
+    Source.FILE: ("Your queries", "from your file"),
+    Source.CAPTURED: ("Captured queries", "captured"),
+    Source.OBJECTS: ("Stored objects", "for stored objects"),
+    Source.DOCUMENTS: ("Indexing", "for stored documents"),
+    Source.GENERATED: ("Generated queries", "generated"),
 }
-_SHOWN = 5
+_QUERIES_AND_OBJECTS = APPLICATION - {Source.DOCUMENTS}
+_SHOWN = 10
 
 
 def standing_of(job: Job, operation: Operation) -> Summary:
@@ -36,38 +50,59 @@ def standing_of(job: Job, operation: Operation) -> Summary:
     counts = (operation.done_queries, "queries"), (operation.done_documents, "documents")
     done = next((f": {number:,} {unit}" for number, unit in counts if number), "")
     stage = "deleting the sandbox" if job.aborting else f"{operation.stage}{done}"
-    unread = (_left_out("Queries left out", order.unread, "line "),) if order.unread else ()
+    unread = (_left_out("Skipped queries", order.unread, "line "),) if order.unread else ()
     said = text("Shardlift compares the answers of {} with {}", name, release_name(order.target))
     return Summary(State.RUNNING, said, f"{sentence(stage)} It goes on if you leave this page.", facts=unread)
 
 
 def comparison_summary(name: str, comparison: Comparison, outcome: Outcome) -> Summary:
     """Return the verdict. `name`: of the cluster."""
-    old, new = release_name(comparison.source), release_name(comparison.target)
-    breaks = [one for one in outcome.differences if one.change.breaks]
-    others = len(outcome.differences) - len(breaks)
-    if breaks:
-        said = text("With {}, some requests to {} fail or find other documents: {}", new, name, _causes(outcome))
-        made = sum(one.queries.keys() == {Origin.MADE} and one.change is not Change.WRITE for one in breaks)
-        which = "all of them" if made == len(breaks) > 1 else "it" if len(breaks) == 1 else f"{made} of them"
-        detail = f"Only queries made from the mappings show {which}: look whether your application sends such ones."
-        state, detail = State.NEEDS_OPERATOR, detail * bool(made)
-    elif others:
-        said = text("With {}, {} finds the same documents, but has {}", new, name, count(others, "smaller difference"))
-        state, detail = State.OK, ""
-    else:
-        state, said, detail = State.OK, text("{} gives the same answers for {} as {}", new, name, old), ""
-    return Summary(state, said, detail, facts=tuple(_facts(comparison, outcome)))
+    is_fine, verdict = _verdict(outcome)
+    said = text("{} on {}: {}", name, release_name(comparison.target), verdict)
+    details = []
+    if comparison.fail_on:
+        failures = "; ".join(gate_failures(comparison.fail_on, outcome))
+        details.append(f"The gate ({', '.join(comparison.fail_on)}) {f'failed: {failures}' if failures else 'passed'}.")
+    if outcome.compared.keys() == {Origin.MADE} and not comparison.file_digest:
+        details.append("Shardlift has seen none of your application's searches. Provide a slow log or a query file.")
+    state = State.OK if is_fine else State.NEEDS_OPERATOR
+    return Summary(state, said, " ".join(details), facts=tuple(_facts(comparison, outcome)))
 
 
-def _causes(outcome: Outcome) -> str:
-    return count(sum(one.change.breaks for one in outcome.differences), "cause")
+def _verdict(outcome: Outcome) -> tuple[bool, str]:
+    """Return whether the application was seen to be unaffected, and the words for it."""
+    if not outcome.compared:
+        cause = "the target did not start" if outcome.failed_to_start else "no request ran on both versions"
+        return False, f"not compared, because {cause} in the sandbox"
+    total = outcome.total(_QUERIES_AND_OBJECTS)
+    requests = count(total.compared, "application request")
+    missed = outcome.total(APPLICATION).not_compared
+    gap = f"; {missed:,} could not be compared" * bool(missed)
+    if total.different:
+        verb = "fails or returns" if total.different == 1 else "fail or return"
+        return False, f"{total.different:,} of {requests} {verb} different results{gap}"
+    if outcome.failed_to_start:
+        return False, "some indices were not compared, because the target did not open them in the sandbox"
+    if findings := sum(one.affects_application and one.alters_results for one in outcome.differences):
+        return False, f"{count(findings, 'finding affects', 'findings affect')} your application{gap}"
+    if not total.compared:
+        return not missed, f"no application request ran{gap}" if outcome.tallies else "no application request differs"
+    scores = f", but {total.rescored:,} with different scores or ranking" * bool(total.rescored)
+    return not missed, f"{requests} returned the same results{scores}{gap}"
+
+
+def _describe_tally(tally: Tally) -> str:
+    more = {"with different scores": tally.rescored, "with warnings": tally.warned, "not compared": tally.not_compared}
+    counts = {"compared": tally.compared, "different": tally.different} | {key: x for key, x in more.items() if x}
+    return ", ".join(f"{number:,} {words}" for words, number in counts.items())
 
 
 def _facts(comparison: Comparison, outcome: Outcome) -> Iterator[Fact]:
     host = f"In a sandbox on the host of {comparison.node}"
-    yield Fact("Compared", f"{release_name(comparison.source)} with {comparison.target.partition(':')[2]}", host)
-    yield Fact("Queries", origins(outcome.compared) or "None")
+    yield Fact("Versions", f"{release_name(comparison.source)} and {comparison.target.partition(':')[2]}", host)
+    yield from (Fact(_SOURCES[source][0], _describe_tally(tally)) for source, tally in outcome.tallies.items())
+    if not outcome.tallies:  # a record of 1f3a1b29
+        yield Fact("Queries", _count_by_source({SOURCES[key]: one for key, one in outcome.compared.items()}) or "None")
     for snapshot in dict.fromkeys(one.snapshot for one in outcome.copied):
         copied = [one for one in outcome.copied if one.snapshot == snapshot]
         what = f"{some([one.index for one in copied])}: {sum(one.documents for one in copied):,} documents"
@@ -76,35 +111,39 @@ def _facts(comparison: Comparison, outcome: Outcome) -> Iterator[Fact]:
         else:
             yield Fact("As a sample", what, "A sample has no files of older versions")
     if outcome.notes:
-        yield Fact("Note", ". ".join(outcome.notes[:_SHOWN]), warns=True)
+        yield Fact("Note", message(". ".join(outcome.notes[:_SHOWN])), warns=True)
     if outcome.indices_left_out:
-        yield _left_out("Indices left out", outcome.indices_left_out)
+        yield _left_out("Skipped indices", outcome.indices_left_out)
     if outcome.queries_left_out:
-        yield _left_out("Queries left out", outcome.queries_left_out, "line ")
-    caught = "Caught queries are in the engine's words, which hide old spellings" * (Origin.CAUGHT in outcome.compared)
-    yield Fact("Not proven", "Capacity, client libraries, and queries that Shardlift has not seen", caught)
+        yield _left_out("Skipped queries", outcome.queries_left_out, "line ")
+    if outcome.objects_left_out:
+        yield _left_out("Objects not run", outcome.objects_left_out)
+    yield Fact("Not tested", "Capacity, client libraries, and queries that Shardlift has not seen")
 
 
 def _left_out(label: str, omitted: Sequence[Omitted], prefix: str = "") -> Fact:
-    def names(one: Omitted) -> str:
-        shown = [f"{prefix}{name}" for name in one.names[:_SHOWN]]
-        more = one.count - len(shown)
-        return f"{', '.join(shown)}{f' and {more:,} more' * bool(more)}" if shown else f"{more:,}"
-
-    reasons = "; ".join(f"{names(one)} ({one.reason})" for one in omitted)
-    return Fact(label, f"{sum(one.count for one in omitted):,} in all", message(f"That is {reasons}"))
+    reasons = (f"{prefix * bool(one.names)}{_list(one.names, one.count)} ({one.reason})" for one in omitted)
+    return Fact(label, f"{sum(one.count for one in omitted):,} in total", message("; ".join(reasons)))
 
 
-def origins(queries: Mapping[Origin, int]) -> str:
-    """Return `3 of your file, 40 made from the mappings`."""
-    return ", ".join(f"{queries[origin]:,} {words}" for origin, words in _ORIGINS.items() if queries.get(origin))
+def _list(names: Sequence[object], total: int = 0) -> str:
+    shown = ", ".join(map(str, names[:_SHOWN]))
+    more = max(total, len(names)) - len(names[:_SHOWN])
+    return f"{shown}{f' and {more:,} more' * bool(more)}" if shown else f"{more:,}" * bool(more)
+
+
+def _count_by_source(counts: Mapping[Source, int]) -> str:
+    return ", ".join(f"{counts[source]:,} {words}" for source, (_, words) in _SOURCES.items() if counts.get(source))
 
 
 def places(difference: Difference) -> dict[str, str]:
     """Return where a difference was seen, by label."""
-    lines = f" (line {some([str(one) for one in difference.lines])})" if difference.lines else ""
-    fields = f"{some(difference.fields)} in " if difference.fields else ""
-    found = {"Where": f"{fields}{some(difference.indices)}", "Queries": f"{origins(difference.queries)}{lines}"}
+    found = {
+        "Lines": _list(difference.lines),
+        "Objects": _list(difference.objects),
+        "Where": " in ".join(filter(None, (some(difference.fields), some(difference.indices)))),
+        "Queries": _count_by_source(difference.by_source),
+    }
     return {label: words for label, words in found.items() if words}
 
 
@@ -126,9 +165,11 @@ def last_comparison(cluster: Cluster, goal: Image, jobs: Sequence[Job], now: dat
     for job in jobs:
         if job.comparison and job.comparison.target == goal.reference and (outcome := job.comparison.outcome):
             age = text("Compared {} ago", roughly((now - (job.ended_at or now)).total_seconds()))
-            if outcome.breaks:
-                answer = text("Some requests fail or find other documents: {}", _causes(outcome))
-                return Fact("Answers", answer, joined((text("{}.", age), message(f"Again: `{again}`"))), warns=True)
-            smaller = text("The same documents, and {}", count(len(outcome.differences), "smaller difference"))
-            return Fact("Answers", smaller if outcome.differences else "The same", age)
+            is_fine, verdict = _verdict(outcome)
+            changes = sum(not one.affects_application for one in outcome.differences)
+            verdict += f"; generated queries show {count(changes, 'engine change')}" * bool(changes)
+            answer = sentence(verdict).removesuffix(".")
+            if is_fine and (outcome.ok or outcome.compared.keys() != {Origin.MADE}):
+                return Fact("Answers", answer, age)
+            return Fact("Answers", answer, joined((text("{}.", age), message(f"Again: `{again}`"))), warns=True)
     return Fact("Answers", "Not compared", message(f"`{again}` tries your data and queries with it"))

@@ -35,12 +35,12 @@ Shop = Callable[[str], Books]
 # What the engines were seen to answer differently: the change, and words of its finding.
 DIFFERENCES = {
     "opensearch": [
-        ("scores", "a common factor of 0.45"),
+        ("order", "a factor of 0.45"),
         ("total", "min_score"),
-        ("scores", "the score 1"),
-        ("order", "at the top by score"),
+        ("order", "the score 1"),
+        ("order", "top hits changed"),
         ("total", "Regular expressions with ~"),
-        ("format", "written in another way"),
+        ("format", "formatted differently"),
         ("fails", "failed to parse date field"),
         ("write", "failed to parse field [sent]"),
     ],
@@ -98,7 +98,7 @@ def missed(found: dict[str, Any], engine: str) -> list[tuple[str, str]]:
     print(
         *(f"{one['change']}: {one['title']}: {one['old']} -> {one['new']} {one['queries']}" for one in made), sep="\n"
     )
-    said = [(one["change"], f"{one['title']} {one['new']}") for one in made]
+    said = [(one["change"], f"{one['title']} {one['new']} {one['remedy']}") for one in made]
     return [
         (change, words) for change, words in DIFFERENCES[engine] if not any(change == a and words in b for a, b in said)
     ]
@@ -136,7 +136,7 @@ async def test_each_difference_is_found_in_a_sample_and_in_a_snapshot(
     assert with_secret(fast_home, tmp_path) == ["output", "own.txt", "report.html"]
     assert SECRET not in books.rack.run("h1", "sudo journalctl --no-pager")
     await nothing_left(books.rack, books.hosts)
-    assert "fail or find other documents" in refused(fast_home, "check", "books", "--to", to)
+    assert "different results" in refused(fast_home, "check", "books", "--to", to)
 
 
 @pytest.mark.parametrize("engine", DIFFERENCES)

@@ -24,10 +24,14 @@ def compare_first(books: Books, home: Path, folder: Path, monkeypatch: pytest.Mo
     shop.write(books, "shop", [{name: one[name] for name in ("title", "tag")} for one in shop.goods(500)])
     log_in(books, monkeypatch)
     adopt(books, home)
-    found = shop.compare(home, folder, "3.4.0", "--on", "h1")
+    books.call("PUT", "/shop/_alias/cats", {"filter": {"term": {"tag": "cat"}}}).raise_for_status()
+    (queries := folder / "queries.sh").write_text("curl localhost:9200/cats/_count")
+    found = shop.compare(home, folder, "3.4.0", "--on", "h1", "--queries", str(queries), "--fail-on", "application")
+    compared = [found["tallies"][source]["compared"] for source in ("file", "objects")]
+    assert (found["gate"]["passed"], found["ok"], compared) == (True, False, [1, 1]), found
     assert sorted(one["title"] for one in found["differences"] if one["breaks"]) == [
-        "Regular expressions with ~ find other documents",
-        "Searches with min_score find other documents",
+        "Regular expressions with ~ match different documents",
+        "Searches with min_score match different documents",
     ]
     assert shop.SECRET not in str(found)
     books.call("DELETE", "/shop").raise_for_status()

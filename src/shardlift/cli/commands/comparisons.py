@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 from pathlib import Path
 from typing import Annotated
 
@@ -19,11 +18,10 @@ from shardlift.cli.display.output import AsJson, print_json, say, stdout
 from shardlift.cli.options.common import ClusterRef
 from shardlift.errors import RefusedError, UsageError, wrong_value
 from shardlift.model.job import JobKind
-from shardlift.model.values import WrongValueError
+from shardlift.model.values import WrongValueError, listed
 from shardlift.model.values.numbers import duration
-from shardlift.text.readable import size
+from shardlift.text.readable import some
 
-_FILE_MAX = 700 << 10  # as JSON, it must fit into a request
 _INDENT = 4
 
 
@@ -36,7 +34,15 @@ def compare(
         list[str] | None, typer.Option("--indices", help="Names or patterns. By default, one index of each shape.")
     ] = None,
     queries: Annotated[
-        Path | None, typer.Option("--queries", help="Your searches: from the console, for _msearch, or as JSON Lines.")
+        Path | None, typer.Option("--queries", help="Your searches: a slow log, console or curl requests, or JSON.")
+    ] = None,
+    fail_on: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--fail-on",
+            help="Findings that exit with code 3: application (or its parts file, captured, objects, documents), "
+            "generated, scores, warnings.",
+        ),
     ] = None,
     listen: Annotated[
         str | None, typer.Option("--listen", help="Catch searches so long. By default, while the sandbox starts.")
@@ -48,22 +54,30 @@ def compare(
     report: Annotated[Path | None, typer.Option("--report", help="Also write the verdict to this HTML file.")] = None,
     as_json: AsJson = False,
 ) -> None:
-    """Find out whether a new version gives the same answers. The cluster is only read; Ctrl-C ends the work.
+    """Check whether your application gets the same results from a new version. The cluster is only read.
 
-    In a sandbox on one host, both versions answer the same queries on a copy of the data. Exit code 3: something
-    fails, or finds other documents.
+    Both versions run the same requests on a copy of the data, in a sandbox on one host. Without --fail-on, the exit
+    code is 3 if any request fails or matches different documents, even a generated one.
     """
-    body = {"image": to, "indices": indices, "on": on, "listen_s": _seconds(listen), "values": show_values}
-    body["queries"] = None if queries is None else _text(queries)
+    from shardlift.cli.options.query_file import read_query_file  # noqa: PLC0415 - slow to import
+
+    body: dict[str, object] = {
+        "image": to,
+        "indices": indices,
+        "on": on,
+        "listen_s": _seconds(listen),
+        "values": show_values,
+    }
+    body |= {"fail_on": _selectors(fail_on)} if fail_on else {}  # an older server rejects unknown fields
     if report is not None and not report.absolute().parent.is_dir():
         raise UsageError(f"{report.parent} is no folder", field="--report", value=str(report), remedy="name another")
+    body |= {} if queries is None else read_query_file(queries)
     client = client_of(context)
     cluster_id = client.get("clusters", cluster, states=False)["cluster_id"]
     with session_of(context).working(cluster_id, [JobKind.COMPARE]):
         begun = client.post("clusters", cluster, "comparisons", body=body)
         for one in begun["queries_left_out"]:
-            more = f" and {one['count'] - len(one['names'])} more" * (one["count"] > len(one["names"]))
-            say(f"{queries}, line {', '.join(one['names'])}{more}: {one['reason']}", lead="left out: ")
+            say(f"{queries}, line {some(one['names'], one['count'])}: {one['reason']}", lead="skipped: ")
         _follow(client, begun["operation"])
     address = ("clusters", cluster, "comparisons", begun["comparison_id"])
     found = client.get(*address, values=show_values)
@@ -75,7 +89,7 @@ def compare(
         say("there are no values, because another process has done the work; compare again to see them")
     if report is not None:
         save(client.get(*address, "report", values=show_values)["html"], report, "--report")
-    if not found["ok"]:
+    if not _has_passed(found):
         raise typer.Exit(RefusedError.exit_code)
 
 
@@ -95,37 +109,42 @@ def _seconds(listen: str | None) -> float | None:
         raise wrong_value(error, "--listen", listen) from None
 
 
-def _text(file: Path) -> str:
-    """Return the text of the file, as editors and shells of any system have saved it."""
+def _selectors(words: list[str]) -> tuple[str, ...]:
+    from shardlift.comparing.gate import parse_selectors  # noqa: PLC0415 - slow to import
 
-    def wrong(problem: str, remedy: str) -> UsageError:
-        return UsageError(f"{file} {problem}", field="--queries", value=str(file), remedy=remedy)
+    return parse_selectors(listed(words) or ("",))
 
-    try:
-        with file.open("rb") as source:
-            content = source.read(2 * _FILE_MAX + 1)
-    except OSError as error:
-        raise wrong(f"cannot be read: {error.strerror}", "name a file with searches") from None
-    wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    if len(content) > _FILE_MAX * (1 + wide):
-        raise wrong(f"has more than {size(_FILE_MAX)}", "keep a few searches of each kind")
-    try:
-        return content.decode("utf-16" if wide else "utf-8-sig")
-    except UnicodeError:
-        return content.decode("cp1252", errors="replace")
+
+def _has_passed(found: Document) -> bool:
+    return bool(found["gate"]["passed"] if found.get("gate") else found["ok"])
 
 
 def comparison_sheet(found: Document) -> Sheet:
-    """Return the verdict, each difference with its example, and the facts."""
-    summary = found["summary"]
-    sheet = Sheet(stdout()).headline("ok" if found["ok"] else "block", f"{summary['sentence']}.")
+    """Return the verdict, the application's findings, the other engine changes, and the facts."""
+    summary, passed = found["summary"], _has_passed(found)
+    state = "warn" if passed != (summary["state"] == "ok") else "ok" if passed else "block"
+    sheet = Sheet(stdout()).headline(state, f"{summary['sentence']}.")
     if summary["detail"]:
         sheet.text(summary["detail"], indent=2)
     old, new = (found[end].partition(":")[2] for end in ("from", "to"))
-    for one in found["differences"]:
-        mark, shown = sheet.mark("block" if one["breaks"] else "warn"), one["example"] or one
-        sheet.blank().text(one["title"], lead=Text.assemble(mark, " "), style="bold" if one["breaks"] else "")
+    generated = [one for one in found["differences"] if not one.get("application", True)]
+    for one in (one for one in found["differences"] if one not in generated):
+        severe, shown = one.get("alters_results", one["breaks"]), one["example"] or one
+        lead = Text.assemble(sheet.mark("block" if severe else "warn"), " ")
+        sheet.blank().text(one["title"], lead=lead, style="bold" if severe else "")
         answers = {old: shown["old"], new if new != old else "Then": shown["new"]}
         sheet.fields({**one["places"], "Example": shown.get("request", one["shape"]), **answers}, indent=_INDENT)
         sheet.text(one["remedy"], indent=_INDENT)
-    return sheet.blank().fields(facts_of(summary))
+    if generated:
+        sheet.blank().text("Engine changes that only generated queries show", style="bold")
+    for one in generated:
+        shown = one["example"] or one
+        sheet.text(one["title"], lead=Text("- "), indent=2)
+        if one["example"]:
+            sheet.fields({"Example": shown["request"], old: shown["old"], new: shown["new"]}, indent=_INDENT)
+    if generated:
+        sheet.text("--report and --json have an example and a remedy for each.", indent=2)
+    sheet.blank().fields(facts_of(summary))
+    if not passed and state == "warn" and not found.get("gate"):
+        sheet.blank().text("Generated queries cause exit code 3. To ignore them, add --fail-on application.")
+    return sheet

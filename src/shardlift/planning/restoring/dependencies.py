@@ -61,7 +61,7 @@ def absent_objects(saved: ClusterObjects, target: ClusterObjects) -> list[Key]:
         (kind, name)
         for kind, bodies in saved.definitions.items()
         for name, body in bodies.items()
-        if name not in target.of_kind(kind) and not _is_internal(name, body)
+        if name not in target.of_kind(kind) and not is_internal(name, body)
     ]
 
 
@@ -90,7 +90,7 @@ def stream_template(name: str, objects: ClusterObjects) -> str | None:
     return winner if winner and "data_stream" in objects.of_kind(ObjectKind.INDEX_TEMPLATE)[winner] else None
 
 
-def _is_internal(name: str, body: Body) -> bool:
+def is_internal(name: str, body: Body) -> bool:
     patterns = body.get("index_patterns", ())
     return name.startswith(".") or (bool(patterns) and all(one.startswith(".") for one in patterns))
 
@@ -128,22 +128,22 @@ def _matching(index: str, templates: Mapping[str, Body]) -> list[str]:
 
 
 def _of_settings(settings: Body, user: str, *, optional: Collection[ObjectKind] = ()) -> Iterator[Dependency]:
-    for key, value in _flatten(settings):
-        if (kind := _SETTINGS.get(key)) and value not in {None, "", "_none"}:
+    for key, value in flatten(settings):
+        if (kind := _SETTINGS.get(key)) and value not in (None, "", "_none"):
             yield Dependency(kind, str(value), user, kind in optional)
 
 
-def _flatten(settings: Body, prefix: str = "") -> Iterator[tuple[str, object]]:
+def flatten(settings: Body, prefix: str = "") -> Iterator[tuple[str, object]]:
     for key, value in settings.items():
         if isinstance(value, Mapping):
-            yield from _flatten(value, f"{prefix}{key}.")
-        elif not isinstance(value, list):
+            yield from flatten(value, f"{prefix}{key}.")
+        else:
             yield prefix + key, value
 
 
 def _of_object(kind: ObjectKind, name: str, body: Body) -> Iterator[Dependency]:
     if kind in _PIPELINES:
-        yield from _of_processors(body, name)
+        yield from references(body, name)
         return
     yield from _of_settings(body.get("template", body).get("settings", {}), name)
     ignored = body.get("ignore_missing_component_templates", ())
@@ -151,10 +151,10 @@ def _of_object(kind: ObjectKind, name: str, body: Body) -> Iterator[Dependency]:
         yield Dependency(ObjectKind.COMPONENT_TEMPLATE, component, name, component in ignored)
 
 
-def _of_processors(part: object, user: str) -> Iterator[Dependency]:
+def references(part: object, user: str) -> Iterator[Dependency]:
     """Processors can be nested in `on_failure` and `foreach`. A name with a placeholder depends on the document."""
     for inner in part if isinstance(part, list) else ():
-        yield from _of_processors(inner, user)
+        yield from references(inner, user)
     for key, value in part.items() if isinstance(part, Mapping) else ():
         options = value if isinstance(value, Mapping) else {}
         if key == "pipeline" and isinstance(name := options.get("name"), str) and "{{" not in name:
@@ -162,4 +162,4 @@ def _of_processors(part: object, user: str) -> Iterator[Dependency]:
         elif key in {"script", "if"} and isinstance(name := options.get("id"), str):
             yield Dependency(ObjectKind.STORED_SCRIPT, name, user)
         if key not in {"_meta", "value", "params"}:
-            yield from _of_processors(value, user)
+            yield from references(value, user)

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from shardlift.service.service import Service
 
 BODY_MAX_BYTES = 1 << 20
+_OWNER_BODY_MAX_BYTES = 8 << 20  # escaping can make a query file six times as large
 _SMALL_BODY_BYTES = 64 * 1024
 _TOKEN_MAX = 4096
 _BODY_HEADERS = {b"content-length", b"transfer-encoding"}  # without them, a request has no body (RFC 9112)
@@ -145,7 +146,7 @@ async def _owner(service: Service, request: Request) -> Caller:
         act.door, act.actor = "command", f"user:{request.headers.get(_USER_HEADER, '')[:_USER_MAX]}"
     identify(Level.OWNER)
     clock = cast("Clock", request.app.state.clock)
-    return Caller(service, clock, "", await read_body(request), scope=None, level=Level.OWNER)
+    return Caller(service, clock, "", await read_body(request, owner=True), scope=None, level=Level.OWNER)
 
 
 async def css_caller(
@@ -260,16 +261,17 @@ def _wire(request: Request, body: bytes) -> WireRequest:
     )
 
 
-async def read_body(request: Request) -> bytes:
-    """Return the body: at most BODY_MAX_BYTES, and within the time for it, whatever its Content-Length says.
+async def read_body(request: Request, *, owner: bool = False) -> bytes:
+    """Return the body: within the limits for its size and its time, whatever its Content-Length says.
 
     Few large bodies are read at once, and others wait for their turn. So strangers cannot fill the memory.
     """
     if not _BODY_HEADERS & {name for name, _ in request.scope["headers"]}:
         return b""
-    too_large = ApiError(BODY_TOO_LARGE, f"The body is larger than {BODY_MAX_BYTES} bytes.")
+    limit_bytes = _OWNER_BODY_MAX_BYTES if owner else BODY_MAX_BYTES
+    too_large = ApiError(BODY_TOO_LARGE, f"The body is larger than {limit_bytes} bytes.")
     announced = request.headers.get("content-length", "")
-    if announced.isdecimal() and float(announced) > BODY_MAX_BYTES:  # `int` refuses very many digits
+    if announced.isdecimal() and float(announced) > limit_bytes:  # `int` refuses very many digits
         raise too_large
     timeout_s = cast("Service", request.app.state.service).settings.request_timeout_s
     body = bytearray()
@@ -279,7 +281,7 @@ async def read_body(request: Request) -> bytes:
                 if len(body) <= _SMALL_BODY_BYTES < len(body) + len(chunk):
                     await turn.enter_async_context(limits_of(request).large_bodies)
                 body += chunk
-                if len(body) > BODY_MAX_BYTES:
+                if len(body) > limit_bytes:
                     raise too_large
     except TimeoutError:
         raise ApiError(BAD_PARAMETER, f"The body did not arrive within {timeout_s:g} seconds.") from None

@@ -7,10 +7,12 @@ from dataclasses import asdict
 from typing import Annotated, Literal
 
 from fastapi import APIRouter, Path, Query
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, ConfigDict, Field, PositiveInt
 
 from shardlift.access.rights import Right, require, serves
-from shardlift.model.comparison import Change, Example, Origin, Outcome
+from shardlift.comparing.gate import gate_failures
+from shardlift.comparing.reading.entries import Skip
+from shardlift.model.comparison import Change, Example, Omitted, Origin, Outcome, Source
 from shardlift.model.job import Job
 from shardlift.model.values import listed
 from shardlift.server.auth.callers import Located
@@ -29,6 +31,23 @@ Ref = Annotated[str, Path(description="Id of the comparison, or `last`", max_len
 WithValues = Annotated[bool, Query(description="Add values of documents and queries; only for the owner of the home")]
 
 
+class SkippedLines(BaseModel):
+    """Log lines that the client has removed for one reason."""
+
+    reason: Skip = Field(description="Why")
+    count: PositiveInt = Field(description="How many")
+    names: list[Annotated[str, Field(pattern=r"^[0-9]{1,15}$")]] = Field(max_length=100, description="The first lines")
+
+
+class SamplingBody(BaseModel):
+    """What the client has removed from a slow log."""
+
+    gaps: list[tuple[PositiveInt, PositiveInt]] = Field(
+        default=[], description="Pairs of a line in `queries` and the number of lines removed before it"
+    )
+    skipped: list[SkippedLines] = Field(default=[], max_length=len(Skip), description="By their reason")
+
+
 class CompareBody(BaseModel):
     """What to compare."""
 
@@ -42,7 +61,11 @@ class CompareBody(BaseModel):
     listen_s: float | None = Field(
         default=None, ge=0, description="Catch searches so long; by default while the sandbox starts"
     )
-    queries: str | None = Field(default=None, description="Console requests, lines for _msearch, or JSON Lines")
+    queries: str | None = Field(default=None, description="The text of a query file, in any supported format")
+    sampling: SamplingBody = Field(default_factory=SamplingBody, description="Only if `queries` is a sample of a log")
+    fail_on: list[Annotated[str, Field(max_length=255)]] = Field(
+        default=[], max_length=20, description="Which findings fail the `gate`, such as `application`"
+    )
     values: bool = Field(
         default=False, description="Keep examples with values in memory, for ten minutes after the end"
     )
@@ -82,12 +105,33 @@ class DifferenceDocument(Document):
     fields: list[str] = Field(description="The first fields")
     queries: dict[Origin, int] = Field(description="How many, by their origin")
     lines: list[int] = Field(description="The first lines in `queries` of the request")
-    places: dict[str, Text] = Field(description="The four fields above, for people")
+    objects: list[str] = Field(description="The stored objects that these queries use")
+    application: bool = Field(description="False if only generated queries show it")
+    alters_results: bool = Field(description="Whether it is more than a change of scores, a warning or a slowdown")
+    places: dict[str, Text] = Field(description="Where it was seen, as text")
     shape: str = Field(description="One of the queries, without values")
     old: str = Field(description="What the present version has answered to it, without values")
     new: str = Field(description="The same for the target")
     remedy: str = Field(description="What to do")
     example: ExampleDocument | None = Field(description="Null unless the request asks for values, and they were kept")
+
+
+class TallyDocument(Document):
+    """Numbers of requests."""
+
+    compared: int = Field(description="Ran on both versions")
+    different: int = Field(description="Failed on the target, or returned different results")
+    rescored: int = Field(description="Returned different scores, or a different order by score")
+    warned: int = Field(description="Got a new warning, or ran much slower")
+    not_compared: int = Field(description="Could not be read or run")
+
+
+class ComparisonGate(Document):
+    """The result for the selected findings."""
+
+    fail_on: list[str] = Field(description="As in the request")
+    passed: bool = Field(description="Decides the exit code of the command")
+    failures: list[str] = Field(description="Why it has not passed")
 
 
 class ComparisonDocument(Document):
@@ -100,13 +144,16 @@ class ComparisonDocument(Document):
     source: str = Field(serialization_alias="from", description="The present release")
     target: str = Field(serialization_alias="to", description="The target")
     node: str = Field(description="The sandbox is on the host of this node")
-    ok: bool | None = Field(description="Whether no difference breaks anything; null without a verdict")
+    ok: bool | None = Field(description="Whether queries ran and no difference `breaks`; null without a verdict")
     summary: SummaryDocument | None = Field(description="The verdict for people")
-    differences: list[DifferenceDocument] = Field(description="The worst first")
+    differences: list[DifferenceDocument] = Field(description="Those of the application first, then the worst")
+    gate: ComparisonGate | None = Field(description="Null without `fail_on` or without a verdict")
+    tallies: dict[Source, TallyDocument] = Field(description="By what the requests test")
     compared: dict[Origin, int] = Field(description="How many queries both versions have answered, by their origin")
     copied: list[CopiedDocument] = Field(description="The data")
     indices_left_out: list[OmittedDocument] = Field(description="By their reason")
     queries_left_out: list[OmittedDocument] = Field(description="By their reason; unread lines are there at once")
+    objects_left_out: list[OmittedDocument] = Field(description="Stored objects that did not run, by their reason")
     notes: list[str] = Field(description="What went wrong with the data, such as a snapshot that did not restore")
 
 
@@ -119,15 +166,20 @@ def _document(found: Located, job: Job, examples: Sequence[Example] | None = Non
     assert order is not None, "each job of this kind has one"
     outcome, operation = order.outcome or Outcome(queries_left_out=order.unread), operation_of(job, name)
     differences = [
-        asdict(one) | {"breaks": one.change.breaks, "places": places(one), "example": examples and examples[at]}
+        asdict(one)
+        | {"breaks": one.change.breaks, "places": places(one), "example": examples and examples[at]}
+        | {"application": one.affects_application, "alters_results": one.alters_results}
         for at, one in enumerate(outcome.differences)
     ]
     verdict = order.outcome and comparison_summary(name, order, outcome)
+    failures = gate_failures(order.fail_on, outcome)
+    gate = {"fail_on": order.fail_on, "passed": not failures, "failures": failures} if order.fail_on else None
     return ComparisonDocument.model_validate(
         asdict(order)
         | asdict(outcome)
         | {"comparison_id": job.id, "cluster_id": job.cluster_id, "status": operation.status, "operation": operation}
-        | {"ok": order.outcome and not outcome.breaks, "summary": verdict, "differences": differences}
+        | {"ok": order.outcome and outcome.ok, "gate": order.outcome and gate}
+        | {"summary": verdict, "differences": differences}
     )
 
 
@@ -136,7 +188,17 @@ def _document(found: Located, job: Job, examples: Sequence[Example] | None = Non
 async def begin_comparison(found: OfCluster) -> ComparisonDocument:
     """Only for the owner of the home. The cluster is only read. Follow it, or abort it, as an operation."""
     body = native_parsed(CompareBody, found.body)
-    request = CompareRequest(body.image, listed(body.indices), body.on, body.listen_s, body.queries, body.values)
+    request = CompareRequest(
+        body.image,
+        listed(body.indices),
+        body.on,
+        body.listen_s,
+        body.queries,
+        body.values,
+        fail_on=listed(body.fail_on),
+        gaps=dict(body.sampling.gaps),
+        skipped=tuple(Omitted(str(one.reason), one.count, tuple(one.names)) for one in body.sampling.skipped),
+    )
     return _document(found, await found.service.comparisons.begin(found.cluster, request))
 
 

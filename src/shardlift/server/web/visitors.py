@@ -16,7 +16,7 @@ from fastapi import Depends, Request
 from starlette.responses import RedirectResponse, Response
 
 from shardlift.access.audit import current_act
-from shardlift.access.rights import Right, identify
+from shardlift.access.rights import Level, Right, identify
 from shardlift.access.sessions import Person
 from shardlift.errors import NotPermittedError, ShardliftError, UsageError
 from shardlift.model import Cluster, Task
@@ -161,7 +161,7 @@ async def visitor(request: Request) -> Visitor:
         act.door, act.actor, act.project_id = "page", f"person:{person.name}", person.project_id or ""
     identify(person.level)
     csrf = csrf_of(token)
-    form = await read_form(request) if request.method == "POST" else {}
+    form = await read_form(request, owner=person.level is Level.OWNER) if request.method == "POST" else {}
     if request.method == "POST" and not secrets.compare_digest(form.get("csrf", "").encode(), csrf.encode()):
         raise ForbiddenError("this form is too old", remedy="go back, reload the page, and send it again")
     return Visitor(request, service, person, csrf, form)
@@ -172,9 +172,9 @@ def csrf_of(token: str) -> str:
     return hashlib.sha256(f"form {token}".encode()).hexdigest()
 
 
-async def read_form(request: Request) -> dict[str, str]:
+async def read_form(request: Request, *, owner: bool = False) -> dict[str, str]:
     """Return the fields of a plain form. Of fields with the same name, the last one counts."""
-    body = (await read_body(request)).decode("utf-8", "replace")
+    body = (await read_body(request, owner=owner)).decode("utf-8", "replace")
     try:
         return dict(parse_qsl(body, keep_blank_values=True, max_num_fields=_FIELDS_MAX))
     except ValueError:

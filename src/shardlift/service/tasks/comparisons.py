@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import uuid
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import asdict, dataclass, field, replace
 from datetime import timedelta
@@ -14,13 +14,16 @@ from http import HTTPStatus
 from shardlift.access.audit import current_act, note
 from shardlift.access.rights import Right, guarded, needs
 from shardlift.comparing import choice
-from shardlift.comparing.query_file import QueryFile
+from shardlift.comparing.gate import parse_selectors
+from shardlift.comparing.reading.entries import FILE_BYTES_MAX
+from shardlift.comparing.reading.query_file import QueryFile
+from shardlift.comparing.reading.sampling import SAMPLE_BYTES_MAX
 from shardlift.engine.protocol import Samples
 from shardlift.errors import DriverError, EngineError, NotFoundError, RefusedError, UsageError
 from shardlift.execution.backend import Backend
 from shardlift.hosts.at_once import on_each
 from shardlift.model import Cluster, EngineKind, Image, Node, NodeSeen, Observation, Wait, WaitKind
-from shardlift.model.comparison import Comparison, Example, Room
+from shardlift.model.comparison import Comparison, Example, Omitted, Room
 from shardlift.model.job import Job, JobKind
 from shardlift.model.requests import UpgradeRequest
 from shardlift.model.values import spelled
@@ -31,7 +34,7 @@ from shardlift.store.jobs import JobStore, occupied
 from shardlift.store.store import Store, require_free, require_idle
 from shardlift.system.clock import Clock
 from shardlift.text.printed import command
-from shardlift.text.readable import release_name, some
+from shardlift.text.readable import release_name, size, some
 from shardlift.work.comparison.private import Private, Values
 
 LISTEN_MAX_S = 4 * 3600
@@ -42,7 +45,10 @@ _FIRST_WITHOUT_TYPES = 7
 
 @dataclass(frozen=True, slots=True)
 class CompareRequest:
-    """`on`: a node or its address. `queries`: the text of the operator's file. `values`: keep examples with values."""
+    """`on`: a node or its address. `queries`: the text of the operator's file. `values`: keep examples with values.
+
+    `gaps`, `skipped`: about the log lines that the client has removed from the text, as `LogSampler` has them.
+    """
 
     image: str
     indices: tuple[str, ...] = ()
@@ -50,6 +56,9 @@ class CompareRequest:
     listen_s: float | None = None
     queries: str | None = None
     values: bool = False
+    fail_on: tuple[str, ...] = ()
+    gaps: Mapping[int, int] = field(default_factory=dict)
+    skipped: tuple[Omitted, ...] = ()
 
 
 @guarded
@@ -68,6 +77,7 @@ class Comparisons:
     async def begin(self, cluster: Cluster, request: CompareRequest) -> Job:
         """Choose a host with room, and store the job. If the same comparison runs already, return that one."""
         note("cluster.compare", project_id=cluster.project_id, cluster_id=cluster.id, subject=request.image[:64])
+        fail_on = parse_selectors(request.fail_on)
         if not self._backend.hosts(cluster).inspects:
             raise UsageError(
                 f"a comparison needs a sandbox on a host, and Shardlift does not log in on those of {cluster.name}",
@@ -80,11 +90,10 @@ class Comparisons:
             raise UsageError("it cannot listen for so long", field="listen", value=request.listen_s, remedy=remedy)
         require_free(cluster)
         await require_idle(self._store.database, cluster)
-        image, file = self._backend.target(cluster, request.image), await asyncio.to_thread(_read, request.queries)
+        image = self._backend.target(cluster, request.image)
+        file, unread = await asyncio.to_thread(_read, request)
         digest = "" if request.queries is None else hashlib.sha256(request.queries.encode()).hexdigest()
-        order = Comparison(
-            "", image.reference, "", request.indices, request.listen_s, digest, choice.omitted(file.unread)
-        )
+        order = Comparison("", image.reference, "", request.indices, request.listen_s, digest, unread, fail_on=fail_on)
         job = await self._same(cluster, order, request.on)
         if job is None:
             cluster = await self._adoption.refreshed(cluster)
@@ -187,16 +196,20 @@ class Comparisons:
         return self.private.of_job.get(job.id, Values()).examples
 
 
-def _read(text: str | None) -> QueryFile:
-    file = QueryFile.of(text or "")
-    if text is not None and not file.queries:
-        lines = "".join(f"; line {some(x.names, x.count)}: {x.reason}" for x in choice.omitted(file.unread))
+def _read(request: CompareRequest) -> tuple[QueryFile, tuple[Omitted, ...]]:
+    if len(request.queries or "") > FILE_BYTES_MAX + SAMPLE_BYTES_MAX:
+        remedy = "keep a few searches of each kind, or pass a slow log to `shardlift compare --queries`"
+        raise UsageError(f"the queries are larger than {size(FILE_BYTES_MAX)}", field="queries", remedy=remedy)
+    file = QueryFile.of(request.queries or "", request.gaps)
+    unread = (*request.skipped, *choice.omitted(file.skipped))
+    if request.queries is not None and not file.queries:
+        lines = "".join(f"; line {some(one.names, one.count)}: {one.reason}" for one in unread)
         raise UsageError(
-            f"the queries have no search that Shardlift can read{lines}",
+            f"the queries contain no search that Shardlift can read{lines}",
             field="queries",
-            remedy="give them as in the console of Kibana or Dashboards, as lines for _msearch, or as JSON Lines",
+            remedy="`shardlift docs compare#query-files` lists the supported formats",
         )
-    return file
+    return file, unread
 
 
 def _node(cluster: Cluster, on: str) -> Node:
@@ -226,7 +239,7 @@ def _require_comparable(cluster: Cluster, node: NodeSeen, image: Image) -> None:
 
 async def _require_data(cluster: Cluster, seen: Observation, samples: Samples, patterns: Sequence[str]) -> None:
     """Raise an error if a pattern means no index, or if the first index can come neither way."""
-    catalogue, usable = choice.Catalogue(), [one.name for one in seen.indices if not choice.unusable(one)]
+    catalogue, usable = choice.Catalogue(), [one.name for one in seen.indices if not choice.unusable(one, patterns)]
     async for index in samples.described(usable if patterns else ()):
         catalogue.add(index)
     for pattern in (one for one in patterns if not one.startswith("-") and not catalogue.meant([one])):

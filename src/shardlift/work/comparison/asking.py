@@ -18,33 +18,29 @@ from shardlift.comparing.answers import (
     without_documents,
 )
 from shardlift.comparing.fields import fields_of, names_of, typical
-from shardlift.comparing.judge import Answers, Seen, comparable, judged, slower
-from shardlift.comparing.made import made_for, with_min_score
+from shardlift.comparing.judge import Answers, Case, comparable, judged, slower
+from shardlift.comparing.made import Coverage, analyzers_of, made_for, with_min_score
+from shardlift.comparing.pipelines import within_budget
 from shardlift.errors import DriverError
-from shardlift.model.comparison import Origin, Query, Request
+from shardlift.model.comparison import Described, Origin, Query, Request
 from shardlift.work.comparison.bench import Bench, fine, path, refusal
 
 _ASKING_S = 1800.0  # for each version; after that, no further queries begin
 _MADE_AT_ONCE, _OWN_AT_ONCE = 200, 20  # the application's own can be slow
 _DOCUMENTS, _RARE_FIELDS = (100, 10, 1), 20
 _RUNS_IF_SLOW = 5
-_ANALYZER = "index.analysis.analyzer."
-
-
-@dataclass(slots=True)
-class Case:
-    query: Query
-    old: Answers = field(default_factory=Answers)
-    new: Answers = field(default_factory=Answers)
 
 
 @dataclass(slots=True)
 class Asking:
-    """`names`: the words of the copied indices that are no data."""
+    """`names`: the words of the copied indices that are no data. `hits`, `fields`: of each index."""
 
     bench: Bench
     cases: list[Case] = field(default_factory=list)
     names: set[str] = field(default_factory=set)
+    hits: dict[str, Sequence[Mapping[str, Any]]] = field(default_factory=dict)
+    fields: dict[str, set[str]] = field(default_factory=dict)
+    _coverage: Coverage = field(default_factory=Coverage)
     _end_s: float = 0
 
     async def make_queries(self, index: str) -> None:
@@ -55,11 +51,11 @@ class Asking:
                 f"the sandbox does not give the mappings of {index}: {refusal(reply, {index})}",
                 remedy="leave this index out with --indices",
             )
-        mappings, settings = reply.body[index]["mappings"], reply.body[index]["settings"]
-        analyzers = {key.removeprefix(_ANALYZER).split(".")[0] for key in settings if key.startswith(_ANALYZER)}
-        hits = await self._documents(index, mappings)
-        self.cases += map(Case, await asyncio.to_thread(made_for, index, mappings, sorted(analyzers), hits))
-        self.names |= {index, *analyzers, *names_of(mappings)}
+        copy = Described(index, reply.body[index]["settings"], reply.body[index]["mappings"])
+        hits = await self._documents(index, copy.mappings)
+        self.cases += map(Case, await asyncio.to_thread(made_for, copy, hits, self._coverage))
+        self.hits[index], self.fields[index] = within_budget(hits), names_of(copy.mappings)
+        self.names |= {index, *analyzers_of(copy), *self.fields[index]}
 
     async def _documents(self, index: str, mappings: Mapping[str, Any]) -> list[Any]:
         """Return documents from all over the index, and one for each kind of field that these lack."""
@@ -80,8 +76,9 @@ class Asking:
     async def ask_old(self, release: str) -> None:
         """Ask twice, which shows the noise."""
         self._end_s = self.bench.clock.elapsed_s() + _ASKING_S
-        await self._round(self.cases, f"asking {release}", old=True)
-        large = [one for one in self.cases if any(run.too_large for run in one.old.runs) and not one.query.writes]
+        await self._round([one for one in self.cases if not one.query.creates_index], f"asking {release}", old=True)
+        searches = (one for one in self.cases if "_search" in one.query.endpoint and not one.query.writes)
+        large = [one for one in searches if any(run.too_large for run in one.old.runs)]
         for one in large:
             one.query, one.old = without_documents(one.query), Answers()
         await self._round(large, f"asking {release}", old=True)
@@ -89,16 +86,19 @@ class Asking:
         limited = [Case(query) for query in (with_min_score(*pair) for pair in scores) if query]
         await self._round(limited, f"asking {release}", old=True)
         self.cases += limited
+        if any(one.query.simulates for one in self.cases):
+            await self.bench.clock.sleep(1)  # so that a timestamp in whole seconds shows as noise
         await self._again([one for one in self.cases if comparable(one.old)], release, old=True)
+        await self._create_indices(self.cases, old=True)
 
-    async def ask_new(self, release: str, without: Iterable[str]) -> list[tuple[Query, Seen]]:
-        """Ask twice, because a new version can vary where the old one did not. Writes come last. Return what differs.
+    async def ask_new(self, release: str, without: Iterable[str]) -> None:
+        """Ask twice, because a new version can vary where the old one did not. Writes come last. Set `Case.seen`.
 
         `without`: indices that it cannot open.
         """
         self._end_s, lost = self.bench.clock.elapsed_s() + _ASKING_S, set(without)
         cases = [one for one in self.cases if comparable(one.old) and lost.isdisjoint(one.query.indices)]
-        reads = [one for one in cases if not one.query.writes]
+        reads = [one for one in cases if not (one.query.writes or one.query.creates_index)]
         await self._round(reads, f"asking {release}", old=False)
         await self._again(reads, release, old=False)
         times = [(one.new.least_ms, one.old.least_ms) for one in reads]
@@ -108,7 +108,17 @@ class Asking:
             slow = [one for one in reads if one.new.least_ms is not None and slower(one.old, one.new, usual)]
             await self._round(slow, f"timing slow queries of {release}", old=False)
         await self._round([one for one in cases if one.query.writes], "writing stored documents again", old=False)
-        return await asyncio.to_thread(_differences, cases, usual)
+        await self._create_indices(cases, old=False)
+        await asyncio.to_thread(_judge, cases, usual)
+
+    async def _create_indices(self, cases: Sequence[Case], *, old: bool) -> None:
+        """Delete each index immediately, because its template may add it to an alias."""
+        for one in cases:
+            if one.query.creates_index and self.bench.clock.elapsed_s() <= self._end_s:
+                self.bench.say("creating an index from each template")
+                create = request_of(one.query)
+                reply, _ = await self.bench.send([create, Request("DELETE", create.path)])
+                (one.old if old else one.new).runs.append(answer_of(one.query, reply))
 
     async def _again(self, cases: Sequence[Case], release: str, *, old: bool) -> None:
         reads = [one for one in cases if not one.query.writes]
@@ -134,10 +144,6 @@ class Asking:
         return answers
 
 
-def _differences(cases: Sequence[Case], usual_factor: float) -> list[tuple[Query, Seen]]:
-    return [
-        (one.query, seen)
-        for one in cases
-        for seen in (*judged(one.query, one.old, one.new), slower(one.old, one.new, usual_factor))
-        if seen
-    ]
+def _judge(cases: Sequence[Case], usual_factor: float) -> None:
+    for one in cases:
+        one.seen = [*judged(one.query, one.old, one.new), *filter(None, [slower(one.old, one.new, usual_factor)])]

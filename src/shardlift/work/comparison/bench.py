@@ -8,7 +8,7 @@ from http import HTTPStatus
 from typing import Any
 from urllib.parse import quote
 
-from shardlift.comparing.answers import reason_of
+from shardlift.comparing.answers import TOO_LARGE, reason_of
 from shardlift.comparing.privacy import masked
 from shardlift.errors import DriverError
 from shardlift.hosts.protocol import Sandbox
@@ -16,7 +16,6 @@ from shardlift.model.comparison import Origin, Query, Reply, Request
 from shardlift.system.clock import Clock
 
 QUERY_S, WORK_S = 60, 900
-TOO_LARGE = "its answer has more than 4 MiB"
 _LOOK_S, _IDLE_LOOKS = 5, 3
 _BUSY = ("initializing_shards", "number_of_in_flight_fetch", "number_of_pending_tasks")
 _ALIVE = Request("GET", "/_cluster/health?filter_path=cluster_name")
@@ -30,12 +29,14 @@ def fine(reply: Reply) -> bool:
     return HTTPStatus.OK <= reply.status < HTTPStatus.MULTIPLE_CHOICES
 
 
-def refusal(reply: Reply, names: Collection[str] = ()) -> str:
+def refusal(reply: Reply, names: Collection[str] = (), request: Request | None = None) -> str:
     """Return why the engine has refused a request of ours, without values."""
     if reply.too_large:
         return TOO_LARGE
     said = reason_of(reply.body.get("error")) if isinstance(reply.body, dict) else ""
-    return masked(said, Query(Origin.MADE, (), {}), names) or "it has not answered in time"
+    return (
+        masked(said, Query(Origin.MADE, (), {"sent": request and request.body}), names) or "it has not answered in time"
+    )
 
 
 @dataclass(slots=True)

@@ -15,11 +15,12 @@ from shardlift.comparing.fields import names_of
 from shardlift.engine.protocol import Samples
 from shardlift.errors import EngineError
 from shardlift.model import BackupSeen
-from shardlift.model.comparison import Copied, Described
+from shardlift.model.comparison import Copied, Described, Request
 from shardlift.text.printed import command
-from shardlift.work.comparison.bench import Bench, fine, path, refusal
+from shardlift.work.comparison.bench import WORK_S, Bench, fine, path, refusal
 
 _FILLING_S = 1800.0  # after that, no further index begins
+_PLAIN_INDICES = "/_index_template/shardlift-copies"
 
 
 def may_not_read(engine: str) -> str:
@@ -43,6 +44,8 @@ class Filling:
         """Return what the sandbox has in the end. All of it is on its disk."""
         copied, end_s = [], self.bench.clock.elapsed_s() + _FILLING_S
         described = {one.name: one async for one in self.samples.described(choice.indices)}
+        # Elasticsearch's built-in templates would reserve names such as `logs-*-*` for data streams.
+        await self.bench.do("PUT", _PLAIN_INDICES, {"index_patterns": choice.indices, "priority": 2**31 - 2})
         for name in choice.indices:
             if name not in described or self.bench.clock.elapsed_s() > end_s:
                 self.left_out[name] = "the time for the copies is over" if name in described else "it was deleted"
@@ -52,11 +55,13 @@ class Filling:
                 self.left_out[name] = why
                 await self.bench.do("DELETE", path(name))
                 continue
-            await self.bench.do("POST", path(name, "/_refresh"))
-            if fine(counted := await self.bench.do("GET", path(name, "/_count"))):
+            if snapshot and described[name].settings.get("index.verified_read_only") == "true":
+                await self.bench.do("PUT", path(name, "/_block/write"))  # Elasticsearch 9 requires it of a 7.x index
+            requests = [Request("POST", path(name, "/_refresh")), Request("GET", path(name, "/_count"))]
+            if fine(counted := (await self.bench.send(requests, WORK_S))[-1]):
                 copied.append(Copied(name, counted.body["count"], snapshot))
             else:
-                self.left_out[name] = f"the present version cannot search its copy: {refusal(counted, {name})}"
+                self.left_out[name] = f"the sandbox cannot search its copy: {refusal(counted, {name})}"
         await self.bench.do("POST", "/_flush?expand_wildcards=all")
         return copied
 
@@ -120,7 +125,7 @@ class Filling:
             )
         if refused and refused < documents:
             self.notes.append(f"The sandbox has refused {refused:,} of {documents:,} documents of {index.name}")
-        return "the present version refuses its documents as they are stored" if refused == documents > 0 else ""
+        return "the sandbox rejected its stored documents" if refused == documents > 0 else ""
 
     async def _write(self, index: str, lines: str, count: int) -> int:
         """Return how many documents the sandbox has refused."""

@@ -4,42 +4,49 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 from shardlift.comparing import choice
+from shardlift.comparing.accounting import Accounts
 from shardlift.comparing.findings import findings
-from shardlift.comparing.judge import comparable
-from shardlift.comparing.own import outline, repeatable
+from shardlift.comparing.judge import Case
+from shardlift.comparing.objects import StoredObjects
+from shardlift.comparing.own import shape_key
+from shardlift.comparing.reading.entries import HARMLESS
+from shardlift.comparing.routing import Router
 from shardlift.engine.protocol import Engine, Samples
 from shardlift.errors import DriverError, EngineError, RefusedError
 from shardlift.model import Image, Observation
 from shardlift.model.abandoned_history import AbandonedHistory
+from shardlift.model.cluster_objects import ClusterObjects
 from shardlift.model.comparison import (
     Change,
     Comparison,
     Copied,
     Difference,
     Example,
-    Omitted,
-    Origin,
     Outcome,
     Query,
     Request,
+    Source,
     decides_answers,
 )
+from shardlift.text.printed import command
 from shardlift.text.readable import release_name, some
-from shardlift.work.comparison.asking import Asking, Case
-from shardlift.work.comparison.bench import TOO_LARGE, Bench, fine, path
+from shardlift.work.comparison.asking import Asking
+from shardlift.work.comparison.bench import Bench, fine, path
 from shardlift.work.comparison.filling import Filling
+from shardlift.work.comparison.objects import SandboxObjects
 
 DEADLINE_S = 600
 """After so long without a sign of Shardlift, the host deletes the sandbox."""
 _CAUGHT_MAX, _ALIKE_MAX = 500, 3
 _POLL_S, _REST = 0.1, 4  # for each second that the cluster needs to list its searches, this many pass
-_NO_INDEX = "no index of it was copied"
+_NO_INDEX = "none of its indices was copied"
+_REHEARSE = "The sandbox may be the cause. A check with --rehearse tests the node's real configuration and metadata."
 
 
 @dataclass(slots=True)
@@ -56,7 +63,7 @@ class Run:
     _heap_mib: int = 0
     _free_mib: int = 0
     _notes: list[str] = field(default_factory=list)
-    _unasked: list[tuple[Query, str]] = field(default_factory=list)
+    _accounts: Accounts = field(default_factory=Accounts)
 
     async def outcome(self) -> tuple[Outcome, tuple[Example, ...]]:
         """Return the outcome, and an example with values for each of its differences."""
@@ -74,22 +81,73 @@ class Run:
         repositories = await self.engine.repository_definitions() if chosen.whole else {}
         filling = Filling(bench, self.samples, self.target.engine, seen.backups, repositories)
         if not (copied := await filling.fill(chosen)):
-            reasons = "; ".join(f"{some(x.names, x.count)}: {x.reason}" for x in choice.omitted(filling.left_out))
+            reasons = "; ".join(
+                f"{some(x.names, x.count)}: {x.reason}" for x in choice.omitted(filling.left_out.items())
+            )
             raise RefusedError(f"the sandbox has got no index: {reasons}", remedy="remove the cause, and compare again")
-        asking = Asking(bench, await asyncio.to_thread(self._own_cases, [*self.given, *caught], catalogue, copied))
-        for one in copied:
-            await asking.make_queries(one.index)
+        asking = await self._prepare_requests(catalogue, copied, caught)
         await asking.ask_old(release_name(order.source))
-        found = await self._ask_new(asking, copied)
+        found, accounts = await self._ask_new(asking, copied), self._accounts
+        await asyncio.to_thread(accounts.add_cases, asking.cases, asking.names)
+        accounts.add_missed(Source.FILE, sum(one.count for one in order.unread if one.reason not in HARMLESS))
         outcome = Outcome(
             tuple(copied),
-            choice.omitted({**chosen.left_out, **filling.left_out}),
-            self._queries_left_out(asking.cases),
-            dict(Counter(one.query.origin for one in asking.cases if any(run.known for run in one.new.runs))),
+            choice.omitted({**chosen.left_out, **filling.left_out}.items()),
+            (*order.unread, *accounts.queries_left_out),
+            dict(accounts.compared),
             tuple(difference for difference, _ in found),
-            (*filling.notes, *self._notes),
+            (*self._notes, *accounts.notes, *filling.notes),
+            accounts.tallies,
+            accounts.objects_left_out,
         )
         return outcome, tuple(example for _, example in found)
+
+    async def _prepare_requests(
+        self, catalogue: choice.Catalogue, copied: Sequence[Copied], caught: Sequence[Query]
+    ) -> Asking:
+        """The application's requests come first, in case the time runs out."""
+        asking, objects = Asking(self.bench), await self._read_objects(catalogue)
+        for one in copied:
+            await asking.make_queries(one.index)
+        asking.names |= {name for bodies in objects.cluster.definitions.values() for name in bodies}
+        asking.names |= catalogue.names.keys()
+        router = await asyncio.to_thread(Router, catalogue, set(asking.hits), objects, self.bench.clock.now())
+        queries = await asyncio.to_thread(self._route, router, catalogue, caught)
+        in_sandbox = SandboxObjects(self.bench, objects, router)
+        await in_sandbox.create(queries, asking.names)
+        asking.cases[:0] = map(Case, [*queries, *await in_sandbox.queries(asking.hits, asking.fields)])
+        self._accounts.if_unused = in_sandbox.if_unused
+        self._accounts.add_failed_objects(in_sandbox.failed)
+        return asking
+
+    async def _read_objects(self, catalogue: choice.Catalogue) -> StoredObjects:
+        try:
+            found = await self.engine.objects.read(self.target.engine)
+        except EngineError as error:
+            self._accounts.add_failed_objects({"all stored objects": f"could not read them: {error.message}"})
+            return StoredObjects(ClusterObjects())
+        unknown: set[str] = set()
+        for owner in found.aliases.keys() & catalogue.names.keys():
+            for alias, definition in found.aliases[owner].items():
+                catalogue.names[alias] |= catalogue.names[owner]  # it lacks the aliases of data streams
+                unknown.update([alias] * (definition is None))
+        if unknown:
+            role = command("shardlift cluster role {} --compare", self.target.engine)
+            self._notes.append(
+                f"Shardlift could not read the alias definitions of {some(sorted(unknown))}, so queries ran without "
+                f"their filters. `{role}` prints the required role"
+            )
+        return StoredObjects(found)
+
+    def _route(self, router: Router, catalogue: choice.Catalogue, caught: Sequence[Query]) -> list[Query]:
+        """Captured searches of system indices, or outside `--indices`, are not the application's."""
+        selected, routed = catalogue.meant(self.order.patterns), []
+        for query in (*self.given, *caught):
+            if found := router.route(query):
+                routed.append(found)
+            elif query.source is Source.FILE or selected & catalogue.meant(query.indices):
+                self._accounts.add_not_compared(query, _NO_INDEX)
+        return routed
 
     async def _choose(self, seen: Observation) -> tuple[choice.Catalogue, choice.Choice]:
         room = await self.bench.sandbox.room()
@@ -99,7 +157,8 @@ class Run:
             raise RefusedError(f"the host of {self.order.node} has no room any more: {lack}", remedy="compare again")
         self._heap_mib, self._free_mib = choice.heap_mib(room), choice.kept_free(room, seen.settings) // choice.MIB
         catalogue = choice.Catalogue()
-        async for index in self.samples.described([one.name for one in seen.indices if not choice.unusable(one)]):
+        usable = [one.name for one in seen.indices if not choice.unusable(one, self.order.patterns)]
+        async for index in self.samples.described(usable):
             catalogue.add(index)
         named = await asyncio.to_thread(catalogue.named_by, self.given)
         disk_bytes = choice.disk_for_data(room, seen.settings)
@@ -112,7 +171,7 @@ class Run:
         await self.bench.sandbox.bring(self.target)
         if (cause := await self._start(self.order.source, keeps_data=False)) is not None:
             raise DriverError(
-                f"the present version does not start in the sandbox: {cause}",
+                f"not compared: the current version did not start in the sandbox: {cause}",
                 remedy="choose another host with --on; if that does not help, please report these words",
             )
         for key, value in {**seen.settings.persistent, **seen.settings.transient}.items():
@@ -142,7 +201,7 @@ class Run:
             begun_s = clock.elapsed_s()
             with suppress(EngineError):  # the next look may work
                 for one in await self.samples.searches():
-                    alike = caught[json.dumps([one.indices, outline(one.body)])]
+                    alike = caught[shape_key(one)]
                     if len(alike) < _ALIKE_MAX:
                         alike[json.dumps(one.body)] = one
             count = sum(map(len, caught.values()))
@@ -151,35 +210,26 @@ class Run:
             await clock.sleep(_POLL_S + _REST * (clock.elapsed_s() - begun_s))
         return [one for alike in caught.values() for one in alike.values()]
 
-    def _own_cases(self, queries: Sequence[Query], catalogue: choice.Catalogue, copied: Sequence[Copied]) -> list[Case]:
-        """Return the queries of the application, for the indices that the sandbox has."""
-        names, now, cases = {one.index for one in copied}, self.bench.clock.now(), []
-        places = {indices: catalogue.stand_ins(indices, names) for indices in {one.indices for one in queries}}
-        for one in queries:
-            if places[one.indices]:
-                cases.append(Case(repeatable(replace(one, indices=places[one.indices]), now)))
-            else:
-                self._unasked.append((one, _NO_INDEX))
-        return cases
-
     async def _ask_new(self, asking: Asking, copied: Sequence[Copied]) -> list[tuple[Difference, Example]]:
         new = release_name(self.order.target)
         if (cause := await self._start(self.order.target, keeps_data=True)) is not None:
-            remedy = "Do not upgrade. A check with --rehearse says whether the data or the host is the cause."
-            return [_without_values(Difference(Change.START, f"{new} does not start", "starts", cause, remedy))]
+            title = f"{new} did not start in the sandbox"
+            return [_without_values(Difference(Change.START, title, "starts", cause, _REHEARSE))]
         self.bench.say(f"{new} opens the indices")
         await self.bench.opened()
         counts = await self.bench.send([Request("GET", path(one.index, "/_count")) for one in copied])
         lost = [
             x.index for x, reply in zip(copied, counts, strict=True) if not fine(reply) or _lacks_shards(reply.body)
         ]
-        found = await asyncio.to_thread(findings, await asking.ask_new(new, lost), asking.names)
+        await asking.ask_new(new, lost)
+        seen = [(case.query, one) for case in asking.cases for one in case.seen]
+        found = await asyncio.to_thread(findings, seen, asking.names)
         if not lost:
             return found
-        remedy = "Do not upgrade. Look for analyzers, codecs and plugins of these indices that the new version lacks."
+        remedy = f"Check whether the target lacks an analyzer, codec or plugin of these indices. {_REHEARSE}"
         why = await self._why_lost(lost[0])
         closed = Difference(
-            Change.START, f"{new} cannot open some indices", "opens them", why, remedy, indices=(*lost,)
+            Change.START, f"{new} did not open some indices in the sandbox", "opens them", why, remedy, indices=(*lost,)
         )
         return [_without_values(closed), *found]
 
@@ -190,23 +240,6 @@ class Run:
         details = reply.body.get("unassigned_info", {}).get("details", "") if fine(reply) else ""
         said = details.rpartition("Caused by: ")[2].partition("\n")[0].rpartition("nested: ")[2]
         return said[:400] or "the index is closed, or its shards do not start"
-
-    def _queries_left_out(self, cases: Sequence[Case]) -> tuple[Omitted, ...]:
-        """Made queries that the present version refuses are no loss: they only try what it may know."""
-        found = [*self._unasked]
-        for one in cases:
-            if any(run.too_large for run in one.old.runs):
-                found.append((one.query, TOO_LARGE))
-            elif not all(run.known for run in one.old.runs) or not one.old.runs:
-                found.append((one.query, "the sandbox has too little memory or time for it"))
-            elif not comparable(one.old):
-                found += [(one.query, "the present version refuses it too")] * (one.query.origin is not Origin.MADE)
-            elif not any(run.known for run in one.new.runs):
-                found.append((one.query, "the new version has not answered it"))
-            elif one.query.volatile:
-                found.append((one.query, "it depends on time or chance, so only its status and warnings count"))
-        lines = {query.line: why for query, why in found if query.line}
-        return (*self.order.unread, *choice.omitted(lines, Counter(why for query, why in found if not query.line)))
 
 
 def _lacks_shards(count: dict[str, dict[str, int]]) -> bool:

@@ -1,0 +1,59 @@
+"""Streams the file of `--queries`, so that a slow log of any size needs little memory. A pipe works too."""
+
+from __future__ import annotations
+
+import codecs
+import gzip
+import io
+import zlib
+from collections.abc import Iterator
+from dataclasses import asdict
+from pathlib import Path
+
+from shardlift.comparing.reading.entries import FILE_BYTES_MAX
+from shardlift.comparing.reading.sampling import LogSampler
+from shardlift.errors import UsageError
+from shardlift.text.readable import size
+
+_LINE_MAX = 4 << 20
+_GZIP = b"\x1f\x8b"
+
+
+def read_query_file(file: Path) -> dict[str, object]:
+    """Return the fields for the request. Raises UsageError."""
+
+    def invalid(problem: str, remedy: str) -> UsageError:
+        return UsageError(f"{file} {problem}", field="--queries", value=str(file), remedy=remedy)
+
+    sampler, other_bytes = LogSampler(), 0
+    try:
+        for line, size_bytes in _read_lines(file):
+            other_bytes += 0 if sampler.add(line.removesuffix("\n")) else size_bytes
+            if other_bytes > FILE_BYTES_MAX:
+                problem = f"has more than {size(FILE_BYTES_MAX)} that are not slow log entries"
+                raise invalid(problem, "keep a few searches of each kind")
+    except (gzip.BadGzipFile, zlib.error, EOFError) as error:
+        raise invalid(f"is a damaged gzip file: {error}", "copy it again") from None
+    except OSError as error:
+        raise invalid(f"cannot be read: {error.strerror}", "specify a file with searches") from None
+    sampling = {"gaps": list(sampler.gaps.items()), "skipped": [asdict(one) for one in sampler.skipped]}
+    return {"queries": "\n".join(sampler.kept), **({"sampling": sampling} if sampler.gaps else {})}
+
+
+def _read_lines(file: Path) -> Iterator[tuple[str, int]]:
+    """Yield each line and its size in the file; UTF-16 counts half. An oversized line is truncated."""
+    with file.open("rb") as raw:
+        source = gzip.GzipFile(fileobj=raw) if raw.peek(2).startswith(_GZIP) else raw
+        wide = source.peek(2).startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+        with io.TextIOWrapper(source, "utf-16" if wide else "latin-1", errors="replace") as text:
+            while line := text.readline(_LINE_MAX):
+                yield line if wide else _decode(line.encode("latin-1")), len(line)
+                while line and not line.endswith("\n"):
+                    line = text.readline(_LINE_MAX)
+
+
+def _decode(line: bytes) -> str:
+    try:
+        return line.decode("utf-8-sig")
+    except UnicodeError:
+        return line.decode("cp1252", errors="replace")

@@ -1,0 +1,99 @@
+"""Counts each request as compared or not, and records the reason."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+
+from shardlift.comparing.answers import TOO_LARGE
+from shardlift.comparing.choice import omitted
+from shardlift.comparing.judge import Answers, Case, comparable
+from shardlift.comparing.privacy import masked
+from shardlift.model.comparison import Change, Omitted, Origin, Query, Source, Tally
+from shardlift.text.readable import some
+
+_VOLATILE = "it depends on time or chance, so only its status and warnings were compared"
+
+
+@dataclass(slots=True)
+class Accounts:
+    """`if_unused`: why an object did not run, by its label. It is dropped once a compared request uses it."""
+
+    if_unused: dict[str, str] = field(default_factory=dict)
+    compared: Counter[Origin] = field(default_factory=Counter)
+    _counts: defaultdict[Source, Counter[str]] = field(default_factory=lambda: defaultdict(Counter))
+    _queries: list[tuple[int, str]] = field(default_factory=list)
+    _objects: dict[str, str] = field(default_factory=dict)
+    _without_hits: list[int] = field(default_factory=list)
+    _used: set[str] = field(default_factory=set)
+
+    def add_cases(self, cases: Iterable[Case], names: Collection[str]) -> None:
+        for case in cases:
+            if not comparable(case.old):
+                self._add_without_baseline(case, _explain(case.query, case.old, "current version", names))
+            elif not any(run.known for run in case.new.runs):
+                self.add_not_compared(case.query, _explain(case.query, case.new, "target", names))
+            elif case.seen or not case.query.only_validates:
+                self._add_compared(case)
+
+    def add_not_compared(self, query: Query, reason: str) -> None:
+        self.add_missed(query.source, 1)
+        if query.source is Source.OBJECTS:
+            self._objects[query.objects[0]] = reason
+        else:
+            self._queries.append((query.line, reason))
+
+    def add_failed_objects(self, reasons: Mapping[str, str]) -> None:
+        self.add_missed(Source.OBJECTS, len(reasons))
+        self._objects |= reasons
+
+    def add_missed(self, source: Source, count: int) -> None:
+        if count:
+            self._counts[source]["not_compared"] += count
+
+    @property
+    def tallies(self) -> dict[Source, Tally]:
+        return {source: Tally(**self._counts[source]) for source in Source if source in self._counts}
+
+    @property
+    def queries_left_out(self) -> tuple[Omitted, ...]:
+        return omitted(self._queries)
+
+    @property
+    def objects_left_out(self) -> tuple[Omitted, ...]:
+        unused = {label: reason for label, reason in self.if_unused.items() if label not in self._used}
+        return omitted((unused | self._objects).items())
+
+    @property
+    def notes(self) -> list[str]:
+        lines = [str(one) for one in self._without_hits]
+        return [f"Line {some(lines)} matched no document in the sandbox, so only the syntax was tested"] * bool(lines)
+
+    def _add_without_baseline(self, case: Case, reason: str) -> None:
+        """Shardlift guesses syntax, and how to call an object. A rejected guess is no gap in the comparison."""
+        query, rejected = case.query, any(run.known and run.error for run in case.old.runs)
+        guessed = query.origin is Origin.MADE and (not query.objects or query.objects[0] in self.if_unused)
+        if not (rejected and guessed):
+            self.add_not_compared(query, reason)
+
+    def _add_compared(self, case: Case) -> None:
+        query, counts = case.query, self._counts[case.query.source]
+        self.compared[query.origin] += 1
+        counts["compared"] += 1
+        counts["different"] += any(one.change.alters_results and not one.scoring for one in case.seen)
+        counts["rescored"] += any(one.scoring for one in case.seen)
+        counts["warned"] += any(one.change in {Change.WARNING, Change.SLOWER} for one in case.seen)
+        if query.line and not case.seen and case.old.runs[0].total == 0 and "suggest" not in query.body:
+            self._without_hits.append(query.line)
+        if not query.only_validates:
+            self._used.update(query.objects)
+            self._queries += [(query.line, _VOLATILE)] * query.volatile
+
+
+def _explain(query: Query, answers: Answers, version: str, names: Collection[str]) -> str:
+    if any(run.too_large for run in answers.runs):
+        return TOO_LARGE
+    if error := next((run.error for run in answers.runs if run.error), ""):
+        return f"it failed in the sandbox on the {version}: {masked(error, query, names)}"
+    return f"it {'timed out' if answers.runs else 'did not run'} in the sandbox on the {version}"

@@ -1,0 +1,73 @@
+"""Chooses input for an ingest pipeline. Stored documents have already been through theirs, so some are unusable."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Any
+
+from shardlift.comparing.fields import Field
+from shardlift.model.cluster_objects import Body
+
+TRIAL_PARAMS = {
+    "verbose": "true",
+    "filter_path": ",".join(
+        f"docs.processor_results.{one}" for one in ("status", "doc._index", "error.type", "ignored_error.error.type")
+    ),
+}
+_DOCUMENTS_MAX, _BYTES_MAX = 100, 256 << 10
+_WRITE_ONLY = frozenset({"set", "append", "remove"})
+_READ_IN_SCRIPT = re.compile(r"ctx\??(?:\.|\[['\"])([A-Za-z@]\w{0,200})\b(?!['\"\] ]{0,3}=[^=])")
+
+
+def choose_input(definitions: Iterable[Body], hits: Mapping[str, Sequence[Body]], users: Collection[str]) -> list[Body]:
+    """Return documents for `_simulate` that have fields which the pipeline reads.
+
+    `definitions`: of the pipeline and of all that it calls. `hits`: by index. `users`: indices that have the pipeline.
+    """
+    fields = [Field(path, path, {}) for path in set(_read_fields(list(definitions)))]
+    ranked = [
+        ((index in users, present), {"_index": index, "_id": hit["_id"], "_source": hit["_source"]})
+        for index in hits
+        for hit in hits[index]
+        if "_source" in hit
+        if (present := sum(bool(one.values([hit["_source"]])) for one in fields)) or not fields
+    ]
+    ranked.sort(key=lambda pair: pair[0], reverse=True)
+    return within_budget(document for _, document in ranked)
+
+
+def within_budget(documents: Iterable[Body]) -> list[Body]:
+    chosen: list[Body] = []
+    left_bytes = _BYTES_MAX
+    for one in documents:
+        if len(chosen) < _DOCUMENTS_MAX and (size_bytes := len(json.dumps(one))) <= left_bytes:
+            chosen.append(one)
+            left_bytes -= size_bytes
+    return chosen
+
+
+def usable_input(documents: Sequence[Body], trial: Body) -> list[Body]:
+    """Return those that a processor has handled without an error. `on_failure` hides errors, except from this trial."""
+    results = [one["processor_results"] for one in trial.get("docs", ())]
+    if len(results) != len(documents):  # before 7.9, a document that skips every processor has no result
+        return list(documents) if results else []
+    return [
+        document
+        for document, steps in zip(documents, results, strict=True)
+        if not any("error" in one for one in steps)
+        and any(("doc" in one and "ignored_error" not in one) or one.get("status") == "dropped" for one in steps)
+    ]
+
+
+def _read_fields(part: Any, parent: str = "") -> Iterator[str]:
+    for one in part if isinstance(part, list) else ():
+        yield from _read_fields(one, parent)
+    for key, value in part.items() if isinstance(part, Mapping) else ():
+        if not isinstance(value, str):
+            yield from () if key == "on_failure" else _read_fields(value, key)
+        elif key == "field" and parent not in _WRITE_ONLY and not value.startswith("_"):
+            yield value
+        elif key == "source":
+            yield from _READ_IN_SCRIPT.findall(value)

@@ -1,0 +1,1 @@
+"""Reads queries in the formats in which operators have them."""

@@ -1,0 +1,95 @@
+"""The parts of a query file, and the reasons to skip one."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Any
+
+FILE_BYTES_MAX = 700 << 10
+"""The limit for a file, without its slow log entries."""
+_DEPTH_MAX = 150  # the engines allow 30 nested `bool` queries, with three levels each
+
+
+class Skip(StrEnum):
+    """Why an entry is not used. No reason repeats a word of the file."""
+
+    NOT_A_SEARCH = "not a search"
+    OTHER_BODY = "body of a request that is not a search"
+    OTHER_LOG = "log line that is not a search slow log entry"
+    DIRECTIVE = "template directive"
+    SAME_SHAPE = "enough slow log entries of this shape were kept"
+    SAMPLE_FULL = "the slow log has too many different shapes"
+    TRUNCATED = "truncated slow log entry"
+    INVALID_JSON = "invalid JSON"
+    INVALID_COMMAND = "curl command without a URL or a closing quote"
+    TOO_DEEP = f"nested more than {_DEPTH_MAX} levels deep"
+    UNRECOGNIZED = "not a request, JSON or a slow log entry"
+    NO_BODY = "no search follows this header"
+    VARIABLE = "contains an unresolved variable or template expression"
+    EXTERNAL_BODY = "the body comes from another file or from code"
+    OTHER_LANGUAGE = "SQL, PPL, EQL and ES|QL are not supported"
+
+
+HARMLESS = frozenset({Skip.NOT_A_SEARCH, Skip.OTHER_BODY, Skip.OTHER_LOG, Skip.DIRECTIVE, Skip.SAME_SHAPE})
+"""Any other reason may hide a query that the operator wanted to compare."""
+
+
+class JsonObject(dict[str, Any]):
+    """A JSON object that knows the line on which it starts."""
+
+    line = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Value:
+    """Parsed JSON, or the `problem` with it."""
+
+    line: int
+    value: Any = None
+    problem: Skip | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class RequestLine:
+    """`bodies`: None if the body, if any, is among the entries that follow."""
+
+    line: int
+    method: str
+    target: str
+    bodies: Sequence[Value] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Skipped:
+    line: int
+    reason: Skip
+
+
+def parse_json(text: str, line: int, object_lines: Sequence[int] = ()) -> Value:
+    """Parse one value. `object_lines`: where each object starts, in the order in which they end."""
+    lines = iter(object_lines)
+
+    def locate(pairs: list[tuple[str, Any]]) -> JsonObject:
+        found = JsonObject(pairs)
+        found.line = next(lines, line)
+        return found
+
+    try:
+        value = json.loads(text, strict=False, parse_constant=str, object_pairs_hook=locate if object_lines else None)
+    except ValueError:
+        return Value(line, problem=Skip.INVALID_JSON)
+    except RecursionError:
+        return Value(line, problem=Skip.TOO_DEEP)
+    too_deep = text.count("{") + text.count("[") > _DEPTH_MAX and _is_too_deep(value)
+    return Value(line, problem=Skip.TOO_DEEP) if too_deep else Value(line, value)
+
+
+def _is_too_deep(value: Any) -> bool:
+    level = [value]
+    for _ in range(_DEPTH_MAX):
+        containers = [one.values() if isinstance(one, dict) else one for one in level if isinstance(one, dict | list)]
+        level = [inner for one in containers for inner in one]
+    return bool(level)

@@ -1,0 +1,188 @@
+"""Turns the entries of a query file into queries. Each entry is either used or listed with its reason."""
+
+from __future__ import annotations
+
+import bisect
+import itertools
+from collections import deque
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from shardlift.comparing.reading.entries import JsonObject, RequestLine, Skip, Skipped, Value
+from shardlift.comparing.reading.scanner import Entry, scan, scan_body
+from shardlift.comparing.reading.targets import Target
+from shardlift.model.comparison import Origin, Query
+
+_HEADER = frozenset({
+    "index", "indices", "type", "types", "preference", "routing", "search_type", "request_cache", "ignore_unavailable",
+    "allow_no_indices", "expand_wildcards", "ignore_throttled", "allow_partial_search_results",
+    "ccs_minimize_roundtrips", "timeout",
+})  # fmt: skip
+_SEARCH = frozenset({
+    "query", "aggs", "aggregations", "size", "sort", "suggest", "knn", "retriever", "post_filter", "_source", "from",
+})  # fmt: skip
+_BULK_ACTIONS = frozenset({"index", "create", "update", "delete"})
+# Rally and OpenSearch Benchmark
+_SEARCH_OPERATIONS = frozenset({
+    "search", "paginated-search", "scroll-search", "composite-agg", "submit-async-search", "vector-search",
+})  # fmt: skip
+_OPERATION_LISTS = (
+    "operations", "operation", "challenges", "test_procedures", "schedule", "parallel", "tasks", "requests", "stream",
+)  # fmt: skip
+_ANY_INDEX = Query(Origin.FILE, (), {})
+
+
+@dataclass(slots=True)
+class QueryFile:
+    """`skipped`: the first line of each unused entry, and the reason. Several entries can share a line."""
+
+    queries: list[Query] = field(default_factory=list)
+    skipped: list[tuple[int, Skip]] = field(default_factory=list)
+
+    @classmethod
+    def of(cls, text: str, gaps: Mapping[int, int] | None = None) -> QueryFile:
+        """`gaps`: as `LogSampler` has them, so that the line numbers are those of the original file."""
+        found = cls()
+        found._read_entries(deque(scan(text)), _ANY_INDEX)
+        ordered = sorted((gaps or {}).items())
+        dropped = [0, *itertools.accumulate(count for _, count in ordered)]
+
+        def original(line: int) -> int:
+            return line + dropped[bisect.bisect(ordered, line, key=lambda gap: gap[0])]
+
+        queries = [replace(one, line=original(one.line)) for one in found.queries]
+        return cls(queries, [(original(line), reason) for line, reason in found.skipped])
+
+    def _read_entries(self, entries: deque[Entry], defaults: Query) -> None:
+        while entries:
+            match entry := entries.popleft():
+                case Query():
+                    self.queries.append(entry)
+                case Skipped():
+                    self.skipped.append((entry.line, entry.reason))
+                case RequestLine():
+                    self._read_request(entry, Target.parse(entry.method, entry.target), entries)
+                case Value(value=list(items)) if items:
+                    entries.extendleft(Value(_line_of(one, entry.line), one) for one in reversed(items))
+                case Value() if not _is_header(entry.value):
+                    self._read_record(entry, defaults)
+                case Value():
+                    if body := _take_body(entries):
+                        self._add(replace(defaults, line=body.line), entry.value, body)
+                    else:
+                        self.skipped.append((entry.line, Skip.NO_BODY))
+
+    def _read_request(self, request: RequestLine, target: Target, following: deque[Entry]) -> None:
+        query, line = target.to_query(request.line), request.line
+        bodies = _take_bodies(target, following) if request.bodies is None else request.bodies
+        if isinstance(query, Skip):
+            self.skipped += [(line, query), *((one.line, Skip.OTHER_BODY) for one in bodies if one.line != line)]
+        elif "_msearch" in target.path:
+            self._read_entries(deque(bodies or [Value(line, problem=Skip.NO_BODY)]), query)
+        elif len(bodies) > 1:
+            self.skipped.append((line, Skip.INVALID_JSON))
+        else:
+            self._add(query, {}, bodies[0] if bodies else Value(line, {}))
+
+    def _read_record(self, entry: Value, defaults: Query) -> None:
+        """Read a search body, a JSON Lines record, or benchmark operations."""
+        record, line = entry.value, entry.line
+        if not isinstance(record, dict):
+            self.skipped.append((line, entry.problem or Skip.NOT_A_SEARCH))
+            return
+        query, body = replace(defaults, line=line), record.get("body")
+        bodies = scan_body(body, line) if isinstance(body, str) else [] if body is None else [Value(line, body)]
+        operation = str(record.get("operation-type", "search"))
+        if nested := [record[key] for key in _OPERATION_LISTS if isinstance(record.get(key), dict | list)]:
+            self._read_entries(deque(Value(_line_of(one, line), one) for one in nested), defaults)
+        elif url := record.get("path") or record.get("url"):
+            request = RequestLine(line, str(record.get("method", "GET")), str(url), bodies)
+            target = Target.parse(request.method, request.target)
+            self._read_request(request, replace(target, params={**target.params, **_params(record)}), deque())
+        elif operation in {"esql", "sql", "eql"} or isinstance(record.get("query"), str):
+            self.skipped.append((line, Skip.OTHER_LANGUAGE))
+        elif operation not in _SEARCH_OPERATIONS:
+            self.skipped.append((line, Skip.NOT_A_SEARCH))
+        elif entry.problem or "param-source" in record or operation == "vector-search":
+            self.skipped.append((line, entry.problem or Skip.EXTERNAL_BODY))
+        elif bodies or "operation-type" in record:
+            self._add(query, record, bodies[0] if bodies else Value(line, {}))
+        elif record.keys() & _SEARCH:
+            rest = {key: one for key, one in record.items() if key not in {"index", "indices"}}
+            self._add(query, record, Value(line, rest))
+        else:
+            self.skipped.append((line, Skip.NOT_A_SEARCH))
+
+    def _add(self, query: Query, header: Mapping[str, Any], body: Value) -> None:
+        named = header.get("index", header.get("indices", list(query.indices)))
+        names = named.split(",") if isinstance(named, str) else named
+        if not (isinstance(body.value, dict) and isinstance(names, list) and all(isinstance(x, str) for x in names)):
+            self.skipped.append((body.line, body.problem or Skip.INVALID_JSON))
+        elif any("{{" in one or "${" in one or one.startswith("$") for one in names):
+            self.skipped.append((query.line, Skip.VARIABLE))
+        else:
+            params = {**query.params, **_params(header)}
+            self.queries.append(replace(query, indices=tuple(names), body=body.value, params=params))
+
+
+def _line_of(value: object, default: int) -> int:
+    return max(value.line, default) if isinstance(value, JsonObject) else default
+
+
+def _params(record: Mapping[str, Any]) -> dict[str, str]:
+    found = {key: record[key] for key in ("routing", "search_type") if key in record}
+    for key in ("params", "request-params"):
+        found |= record[key] if isinstance(record.get(key), dict) else {}
+    return {key: _param_text(one) for key, one in found.items()}
+
+
+def _param_text(value: object) -> str:
+    if isinstance(value, list):
+        return ",".join(map(str, value))
+    return str(value).lower() if isinstance(value, bool) else str(value)
+
+
+def _is_header(value: object) -> bool:
+    return isinstance(value, dict) and value.keys() <= _HEADER and not isinstance(value.get("index"), dict)
+
+
+def _is_independent(value: object) -> bool:
+    """Return whether the value names its own target, and so is not the body of the preceding entry."""
+    if not isinstance(value, dict):
+        return isinstance(value, list)
+    has_index = isinstance(value.get("index", value.get("indices")), str | list)
+    return (
+        (has_index and (_is_header(value) or bool(value.keys() & {"body", *_SEARCH})))
+        or "/_" in f"/{value.get('path') or value.get('url')}"
+        or bool(value.keys() & {"operation-type", "operations"})
+    )
+
+
+def _take_body(entries: deque[Entry]) -> Value | None:
+    if entries and isinstance(first := entries[0], Value) and not _is_independent(first.value):
+        entries.popleft()
+        return first
+    return None
+
+
+def _take_bodies(target: Target, entries: deque[Entry]) -> list[Value]:
+    """Remove and return the values that belong to a request line."""
+    bodies: list[Value] = []
+    if "_msearch" in target.path:
+        while entries and isinstance(first := entries[0], Value):
+            bodies.append(first)
+            entries.popleft()
+    elif "_bulk" in target.path:
+        needs_document = False
+        while entries and isinstance(first := entries[0], Value) and (needs_document or _is_action(first.value)):
+            bodies.append(first)
+            entries.popleft()
+            needs_document = not needs_document and "delete" not in first.value
+    elif target.takes_body and (body := _take_body(entries)):
+        bodies.append(body)
+    return bodies
+
+
+def _is_action(value: object) -> bool:
+    return isinstance(value, dict) and any(isinstance(value.get(action), dict) for action in _BULK_ACTIONS)

@@ -1,0 +1,196 @@
+"""Splits a query file into request lines, JSON values and slow log entries. An invalid entry never hides the next."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+
+from shardlift.comparing.reading.curl import parse_curl
+from shardlift.comparing.reading.entries import RequestLine, Skip, Skipped, Value, parse_json
+from shardlift.comparing.reading.slow_log import parse_log_line
+from shardlift.model.comparison import Query
+
+Entry = RequestLine | Value | Skipped | Query
+
+_METHODS, _CURL_WORD = "GET|POST|PUT|DELETE|HEAD|PATCH", r"(?:[$%] )?(?:sudo )?curl(?:\.exe)?"
+_REQUEST = re.compile(rf"({_METHODS})[ \t]((?:(?![ \t]\{{(?!\{{))[^\n])*)", re.IGNORECASE)
+_CURL = re.compile(rf"{_CURL_WORD}[ \t]")
+_NEXT_REQUEST = re.compile(rf"\n[ \t]{{0,80}}(?:{_METHODS}|{_CURL_WORD})[ \t]", re.IGNORECASE)
+_UNINDENTED = re.compile(r'\n[^\s"}\],]')
+_PARAMETERS = re.compile(r"\n[ \t]{0,80}([?&][^\n]*)")
+_HTTP_HEADER = re.compile(r"\n[ \t]{0,80}(?:[A-Za-z][\w-]{0,80}:(?!\[)|#(?!##)|//)[^\n]*")
+_DEFINITION = re.compile(r"@([\w.-]{1,80}) {0,9}= {0,9}([^\n]{0,200})(?=\n|$)")
+_VARIABLE = re.compile(r"\{\{ ?([\w.-]{1,80}) ?\}\}")
+_JINJA_DEFAULT = re.compile(r"\{\{ ?\w{1,80} ?\| ?default ?\(([^()\n]{0,200})\)( ?\| ?tojson)?[ |a-z]{0,30}\}\}")
+_OPERATION_TYPE = re.compile(r'"operation-type" : "(?!raw-request)([\w-]{1,80})"')
+_IGNORED = re.compile(r"[ \t\r\f\v\u00a0\ufeff]+|(?:#|//)[^\n]*")
+_TOKEN = re.compile(
+    r'"""(?P<long>(?:[^"]|"(?!""))*)"""'
+    r'|"(?:[^"\\\n]|\\.?)*"?'
+    r"|(?P<template>\{\{[^{}\n]{0,200}\}\}|\{%[^%\n]{0,200}%\}|\$\{\w{1,80}\})"
+    r"|[^\"#/{}\[\],:\s]+|[\s\S]"
+)
+_BLOCK_COMMENTS = {"/*": "*/", "{#": "#}"}
+
+
+def scan(text: str) -> Iterator[Entry]:
+    """Yield the entries. Only blank lines, comments, separators and variable definitions belong to none."""
+    text = text.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
+    return _Scanner(_JINJA_DEFAULT.sub(_render_default, text)).entries()
+
+
+def scan_body(text: str, line: int) -> list[Value]:
+    """Return the values in the body of a request. All get the line of the request."""
+    scanner, values = _Scanner(text), []
+    while scanner.skip_to_entry():
+        found = scanner.read_value()
+        values.append(Value(line, found.value, found.problem))
+    return values
+
+
+def _render_default(found: re.Match[str]) -> str:
+    """Rally and OpenSearch Benchmark use the default unless a run overrides it."""
+    return found[1].replace("'", '"') if found[2] else found[1].strip("'\"")
+
+
+@dataclass(slots=True)
+class _Scanner:
+    text: str
+    position: int = 0
+    line: int = 1
+    _variables: dict[str, str] = field(default_factory=dict)
+    _reread_until: int = 0
+    _unclosed: set[str] = field(default_factory=set)
+
+    def entries(self) -> Iterator[Entry]:
+        while self.skip_to_entry():
+            line = self.line
+            if found := self._take(_DEFINITION.match(self.text, self.position)):
+                self._variables[found[1]] = self._resolve(found[2].strip())[:200]
+            elif found := self._take(_REQUEST.match(self.text, self.position)):
+                yield self._read_request(line, found)
+            elif self._take(_CURL.match(self.text, self.position)):
+                yield self._read_curl(line)
+            elif logged := self._log_entry():
+                self._skip_line()
+                yield Skipped(line, logged) if isinstance(logged, Skip) else logged
+            elif self.text.startswith("{%", self.position) and self._take(_TOKEN.match(self.text, self.position)):
+                yield Skipped(line, Skip.DIRECTIVE)
+            elif self.text[self.position] in "{[":
+                yield self.read_value()
+            elif self._skip_line().startswith(("< ", "<@")):
+                yield Value(line, problem=Skip.EXTERNAL_BODY)
+            else:
+                yield Skipped(line, Skip.UNRECOGNIZED)
+
+    def skip_to_entry(self) -> bool:
+        """Return whether there is another one."""
+        self._skip_comments()
+        while self.text.startswith(("\n", ","), self.position):
+            self._advance(self.position + 1)
+            self._skip_comments()
+        return self.position < len(self.text)
+
+    def read_value(self) -> Value:
+        """An unclosed value is read again, and then ends at the first line that is not indented."""
+        start, line = self.position, self.line
+        value, is_closed = self._read_tokens()
+        if is_closed or self.position <= self._reread_until:
+            return value
+        self._reread_until, self.position, self.line = self.position, start, line
+        return self._read_tokens()[0]
+
+    def _read_tokens(self) -> tuple[Value, bool]:
+        first_line, depth, has_template = self.line, 0, False
+        parts: list[str] = []
+        opened: list[int] = []
+        closed: list[int] = []
+        while not (parts and (depth <= 0 or self._starts_entry(parts[-1]))) and (
+            token := self._take(_TOKEN.match(self.text, self.position))
+        ):
+            word = self._resolve(token[0]) if token["long"] is None else json.dumps(token["long"])
+            has_template |= bool(token["template"]) and word == token[0]
+            depth += (word in {"{", "["}) - (word in {"}", "]"})
+            if word == "{":
+                opened.append(self.line)
+            elif word == "}" and opened:
+                closed.append(opened.pop())
+            if word != "\n":
+                parts.append(word)
+            self._skip_comments()
+        text = " ".join(parts)
+        if has_template:  # the type of a benchmark operation still shows whether a search is lost
+            types = _OPERATION_TYPE.findall(text)
+            return Value(
+                first_line, {"operation-type": types[0]} if len(types) == 1 else None, Skip.VARIABLE
+            ), depth <= 0
+        return parse_json(text, first_line, closed), depth <= 0
+
+    def _starts_entry(self, previous: str) -> bool:
+        """Return whether a new entry starts here, although the current value is incomplete."""
+        if _NEXT_REQUEST.match(self.text, self.position) or self._log_entry():
+            return True
+        if self.position < self._reread_until and _UNINDENTED.match(self.text, self.position):
+            return True
+        if not self.text.startswith("\n{", self.position) or self.text.startswith(("{%", "{{"), self.position + 1):
+            return False
+        return previous not in {"[", ",", ":"} and not previous.startswith("{%")
+
+    def _log_entry(self) -> Query | Skip | None:
+        if self.position and self.text[self.position - 1] != "\n":
+            return None
+        return parse_log_line(self.text[self.position : self._line_end()], self.line)
+
+    def _read_request(self, line: int, found: re.Match[str]) -> RequestLine:
+        target = [" ".join(found[2].split()).partition(" #")[0].partition(" //")[0]]
+        while more := self._take(_PARAMETERS.match(self.text, self.position)):
+            target.append(more[1].strip())
+        while self._take(_HTTP_HEADER.match(self.text, self.position)):
+            pass
+        return RequestLine(line, found[1], self._resolve("".join(target).partition(" HTTP/")[0]))
+
+    def _read_curl(self, line: int) -> Entry:
+        following = _NEXT_REQUEST.search(self.text, self.position)
+        command = parse_curl(self.text[self.position : following.start() if following else None])
+        if not command.url:
+            self._skip_line()
+            return Skipped(line, Skip.INVALID_COMMAND)
+        self._advance(self.position + command.length)
+        bodies = [Value(line, problem=command.problem)] if command.problem else scan_body(command.body, line)
+        return RequestLine(line, command.method, command.url, bodies)
+
+    def _resolve(self, text: str) -> str:
+        return _VARIABLE.sub(lambda one: self._variables.get(one[1], one[0]), text) if self._variables else text
+
+    def _skip_comments(self) -> None:
+        while self._take(_IGNORED.match(self.text, self.position)) or self._skip_block_comment():
+            pass
+
+    def _skip_block_comment(self) -> bool:
+        closing = _BLOCK_COMMENTS.get(self.text[self.position : self.position + 2])
+        if closing is None or closing in self._unclosed:
+            return False
+        if (end := self.text.find(closing, self.position + 2)) < 0:
+            self._unclosed.add(closing)
+            return False
+        self._advance(end + len(closing))
+        return True
+
+    def _skip_line(self) -> str:
+        start, self.position = self.position, self._line_end()
+        return self.text[start : self.position]
+
+    def _line_end(self) -> int:
+        end = self.text.find("\n", self.position)
+        return len(self.text) if end < 0 else end
+
+    def _take(self, found: re.Match[str] | None) -> re.Match[str] | None:
+        if found:
+            self._advance(found.end())
+        return found
+
+    def _advance(self, end: int) -> None:
+        self.line += self.text.count("\n", self.position, end)
+        self.position = end

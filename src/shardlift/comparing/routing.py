@@ -1,0 +1,74 @@
+"""Directs the application's queries to the indices and filtered aliases that the sandbox has."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable
+from dataclasses import replace
+from datetime import datetime
+from functools import cache
+
+from shardlift.comparing.choice import Catalogue
+from shardlift.comparing.objects import StoredObjects
+from shardlift.comparing.own import repeatable, shape_key
+from shardlift.model.cluster_objects import Body
+from shardlift.model.comparison import Origin, Query
+
+_ALIASES_PER_SHAPE = 3  # some clusters have one for each tenant
+
+
+class Router:
+    """`filters`: for each alias that has one, the filter of each copied index. None means all its documents."""
+
+    def __init__(self, catalogue: Catalogue, copied: Collection[str], objects: StoredObjects, now: datetime) -> None:
+        self._catalogue, self._objects, self._now = catalogue, objects, now
+        self._stand_ins = cache(lambda names: catalogue.stand_ins(names, copied))
+        members = defaultdict[str, dict[str, Body | None]](dict)
+        # An index's own definition comes last, and so replaces that of an index for which it stands in.
+        for owner, aliases in sorted(objects.cluster.aliases.items(), key=lambda pair: pair[0] in copied):
+            for alias, definition in aliases.items():
+                members[alias] |= dict.fromkeys(self._stand_ins((owner,)), (definition or {}).get("filter"))
+        self.filters = {alias: found for alias, found in sorted(members.items()) if any(found.values())}
+
+    def route(self, query: Query) -> Query | None:
+        """Return the query as the sandbox gets it. None if none of its indices was copied."""
+        if query.simulates:
+            return self._objects.link(query)
+        aliases = tuple(one for one in query.indices if one in self.filters)
+        others = tuple(one for one in query.indices if one not in self.filters)
+        if not (indices := (*aliases, *(self._stand_ins(others) if others or not aliases else ()))):
+            return None
+        routed = replace(query, indices=indices, params={**self._default_pipeline(query), **query.params})
+        linked = self._objects.link(replace(routed, objects=tuple(map(alias_label, aliases))))
+        found = repeatable(linked, self._now)
+        volatile = any(self._as_query(one).volatile for alias in aliases for one in self.filters[alias].values())
+        return replace(found, volatile=found.volatile or volatile)
+
+    def choose_aliases(self, queries: Iterable[Query]) -> list[str]:
+        """Return the filtered aliases that these queries use, and a few others of each shape."""
+        used, shapes, chosen = {name for one in queries for name in one.indices}, Counter[str](), []
+        for alias, members in self.filters.items():
+            key = shape_key(replace(self._as_query(next(filter(None, members.values()))), indices=tuple(members)))
+            shapes[key] += 1
+            if alias in used or shapes[key] <= _ALIASES_PER_SHAPE:
+                chosen.append(alias)
+        return chosen
+
+    def alias_actions(self, alias: str) -> list[Body]:
+        filters = {index: one and self._as_query(one).body["query"] for index, one in self.filters[alias].items()}
+        return [{"add": {"index": x, "alias": alias, **({"filter": one} if one else {})}} for x, one in filters.items()]
+
+    def _as_query(self, clause: Body | None) -> Query:
+        return repeatable(Query(Origin.MADE, (), {"query": clause}), self._now)
+
+    def _default_pipeline(self, query: Query) -> dict[str, str]:
+        """The copies have none, so that a failing pipeline cannot hide the generated queries."""
+        if "_search" not in query.endpoint or "search_pipeline" in query.body or query.logged:
+            return {}
+        indices = self._catalogue.meant(query.indices)
+        found = {self._objects.index_setting(one, "index.search.default_pipeline") for one in indices} - {""}
+        return {"search_pipeline": found.pop()} if len(found) == 1 else {}
+
+
+def alias_label(name: str) -> str:
+    return f"filtered alias {name}"

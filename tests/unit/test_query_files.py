@@ -1,0 +1,145 @@
+"""Query files in each format. Every entry is either used or listed with its true reason."""
+
+from __future__ import annotations
+
+import json
+from datetime import UTC, datetime
+
+import pytest
+from hypothesis import given, seed, settings
+from hypothesis import strategies as st
+
+from shardlift.comparing.answers import path_of, request_of
+from shardlift.comparing.own import repeatable, shape_key
+from shardlift.comparing.reading.entries import Skip
+from shardlift.comparing.reading.query_file import QueryFile
+
+NOW = datetime(2026, 1, 5, 2, 0, tzinfo=UTC)
+BODY = {"query": {"match": {"title": 'a "b" #1 // c'}}}
+TEXT = json.dumps(BODY)
+FORMS = {
+    "console": f"# shop\nGET /shop/_search\n{json.dumps(BODY, indent=2)}\n",
+    "console with comments": f"/* two\nlines */\npost shop/_search // why\n{TEXT[:-1]} # here\n}}",
+    "console with long text": 'GET shop/_search\n{"query": {"match": {"title": """a "b" #1 // c"""}}}',
+    "console with _msearch": f"GET shop/_msearch\n{{}}\n{TEXT}\n",
+    "_msearch": f'{{"index": ["shop"]}}\n{TEXT}\n',
+    "records with a path": json.dumps({"method": "POST", "path": "/shop/_search", "body": BODY}),
+    "records with an index": json.dumps({"index": "shop", "body": TEXT}),
+    "flat records": json.dumps({"index": "shop", **BODY}),
+    "a list": json.dumps([{"index": "shop", "body": BODY}], indent=0),
+    "console with the brace on the request line": f"GET localhost:9200/shop/_search {json.dumps(BODY, indent=2)}",
+    "curl": f"curl -sku admin:a/b -H 'Content-Type: application/json' https://es:9200/shop/_search -d'{TEXT}' | jq .",
+    "multi-line curl": f"$ curl -X POST \"$ES/shop/_search\" \\\n  --data-binary '\n{json.dumps(BODY, indent=2)}\n'",
+    "curl on Windows": f"curl.exe es:9200/shop/_search ^\n -d {json.dumps(TEXT)}",
+    "curl with a here-document": f"curl es:9200/shop/_msearch --data-binary @- <<'EOF'\n{{}}\n{TEXT}\nEOF\n",
+    ".http": f"@name = shop\n### one\nPOST {{{{baseUrl}}}}/{{{{name}}}}/_search HTTP/1.1\nAccept: */*\n\n{TEXT}\n###",
+    "operations": '{"operation-type": "search", "index": "{{ name | default(\'shop\') }}", "body": ' + TEXT + "},",
+    "track": json.dumps({"schedule": [{"operation": {"operation-type": "search", "index": "shop", "body": BODY}}]}),
+    "slow log": "[2026-01-05T02:00:00,000][TRACE][i.s.s.query] [h1] [shop][0] took[1ms], took_millis[1], "
+    f"total_hits[0 hits], stats[], search_type[QUERY_THEN_FETCH], total_shards[1], source[{TEXT}], id[], ",
+}
+
+
+@pytest.mark.parametrize("saved", [str, lambda text: "\ufeff" + text.replace("\n", "\r\n")])
+@pytest.mark.parametrize("form", FORMS)
+def test_each_form_gives_the_same_search(form: str, saved) -> None:
+    file = QueryFile.of(saved(FORMS[form]))
+    assert ([(one.indices, one.endpoint, one.body) for one in file.queries], file.skipped) == (
+        [(("shop",), ("_search",), BODY)],
+        [],
+    )
+
+
+def test_only_searches_are_taken_and_each_other_line_is_named() -> None:
+    lines = [
+        "DELETE shop",
+        "POST shop/_delete_by_query",
+        TEXT,
+        "PUT shop/_search",
+        "GET logs-*/_search?q=a",
+        "GET shop/_search",
+        '{"query": {"match": ',
+        "GET /*/_count",
+        "POST _bulk",
+        '{"delete": {"_id": "1"}}',
+    ]
+    file = QueryFile.of("\n".join(lines))
+    assert [(one.line, request_of(one).path) for one in file.queries] == [
+        (5, "/logs-%2A/_search?q=a&request_cache=false"),
+        (8, "/%2A/_count"),
+    ]
+    assert dict(file.skipped) == dict.fromkeys((1, 2, 4, 9), Skip.NOT_A_SEARCH) | {
+        3: Skip.OTHER_BODY,
+        7: Skip.INVALID_JSON,
+        10: Skip.OTHER_BODY,
+    }
+
+
+def test_a_broken_line_takes_no_other_one_with_it() -> None:
+    file = QueryFile.of("\n".join([TEXT[:-1], TEXT, "hello", '{"name": 1}', TEXT, '{"index": "shop"}']))
+    assert ([one.line for one in file.queries], sorted(dict(file.skipped))) == ([2, 5], [1, 3, 4, 6])
+
+
+@given(
+    st.lists(st.sampled_from([*FORMS.values(), "GET ", "/_search", "{", "}", "[", '"', '"""', "\n", "/*", "\0", ":"]))
+)
+def test_any_text_gives_only_requests_that_read(parts: list[str]) -> None:
+    for one in QueryFile.of("".join(parts)).queries:
+        request = request_of(repeatable(one, NOW))
+        assert (request.method, request.path.isprintable(), " " in request.path) == ("GET", True, False)
+
+
+# Each fragment, and what becomes of its lines: the path of a query, or the reason to skip it.
+FRAGMENTS = {
+    "": [],
+    "# GET a/_search": [],
+    "GET _cat/indices": [(1, Skip.NOT_A_SEARCH)],
+    "POST a/_refresh": [(1, Skip.NOT_A_SEARCH)],
+    "PUT a": [(1, Skip.NOT_A_SEARCH)],
+    'PUT a/_settings\n{"index": {"refresh_interval": -1}}': [(1, Skip.NOT_A_SEARCH), (2, Skip.OTHER_BODY)],
+    f"POST a/_delete_by_query\n{TEXT}": [(1, Skip.NOT_A_SEARCH), (2, Skip.OTHER_BODY)],
+    'POST _bulk\n{"index": {}}\n{"size": 3}': [(1, Skip.NOT_A_SEARCH), (2, Skip.OTHER_BODY), (3, Skip.OTHER_BODY)],
+    f"curl -XPOST localhost:9200/a/_delete_by_query \\\n -d '\n{TEXT}'": [(1, Skip.NOT_A_SEARCH)],
+    "GET a/_count": [(1, "/a/_count")],
+    "curl localhost:9200/*/_count": [(1, "/%2A/_count")],
+    "curl -sG $ES/b/_count --data-urlencode 'q=x y' # it's quick": [(1, "/b/_count?q=x+y")],
+    "curl localhost:9200/a/_search -d @query.json": [(1, Skip.EXTERNAL_BODY)],
+    'curl localhost:9200/a/_search -d "$QUERY"': [(1, Skip.VARIABLE)],
+    "GET a/_search\nAccept: */*\n\n< query.json": [(4, Skip.EXTERNAL_BODY)],
+    "GET ${index}/_search": [(1, Skip.VARIABLE)],
+    f'{{"index": "shop"}}\n{TEXT}': [(2, "/shop/_search")],
+    '{"index": "alone"}': [(1, Skip.NO_BODY)],
+    '{"path": "/c/_search", "params": {"q": "x", "lenient": true}}': [(1, "/c/_search?q=x&lenient=true")],
+    '{"operation-type": "esql", "query": "FROM a"},': [(1, Skip.OTHER_LANGUAGE)],
+    '{"operation-type": "put-pipeline", "body": {"processors": []}},': [(1, Skip.NOT_A_SEARCH)],
+    '{"operation-type": "search", "param-source": "terms"},': [(1, Skip.EXTERNAL_BODY)],
+    '[\n {"operation-type": "bulk"},\n {"index": "d", "body": {}}\n]': [(2, Skip.NOT_A_SEARCH), (3, "/d/_search")],
+    '{"operation-type": "bulk", "bulk-size": {{ size }}},': [(1, Skip.NOT_A_SEARCH)],
+    '{"operation-type": "search", "body": {"size": {{ size }} }},': [(1, Skip.VARIABLE)],
+    "{% if large %}": [(1, Skip.DIRECTIVE)],
+    'GET a/_search\n{"query": {"match_all": {}}': [(2, Skip.INVALID_JSON)],
+    'GET a/_search\n{"query": {"match":': [(2, Skip.INVALID_JSON)],
+    "ls /*": [(1, Skip.UNRECOGNIZED)],
+    'POST _ingest/pipeline/p/_simulate?verbose\n{"docs": []}': [(1, "/_ingest/pipeline/p/_simulate")],
+    FORMS["slow log"]: [(1, "/shop/_search")],
+    FORMS["slow log"][:-20]: [(1, Skip.TRUNCATED)],
+}
+
+
+@seed(68)
+@settings(max_examples=400)
+@given(st.lists(st.sampled_from([*FRAGMENTS]), max_size=12), st.sampled_from(["\n", "\r\n", "\r"]))
+def test_every_entry_is_used_or_counted_whatever_surrounds_it(fragments: list[str], newline: str) -> None:
+    expected, offset = [], 0
+    for one in fragments:
+        expected += [(offset + line, result) for line, result in FRAGMENTS[one]]
+        offset += one.count("\n") + 1
+    file = QueryFile.of("\n".join(fragments).replace("\n", newline))
+    assert sorted([*((one.line, path_of(one)) for one in file.queries), *file.skipped]) == expected
+
+
+@pytest.mark.parametrize(("depth", "skipped"), [(20, []), (45, []), (60, [Skip.TOO_DEEP]), (5000, [Skip.TOO_DEEP])])
+def test_nested_bool_queries(depth: int, skipped: list[Skip]) -> None:
+    file = QueryFile.of('{"query": ' + '{"bool": {"must": [' * depth + "]}}" * depth + "}")
+    assert [reason for _, reason in file.skipped] == skipped
+    assert [shape_key(repeatable(one, NOW)).count("must") for one in file.queries] == [depth] * (not skipped)
