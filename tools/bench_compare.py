@@ -2,11 +2,14 @@
 
 The cluster has ten indices of different shapes. Then they get ten times the documents, and the command runs again.
 It has no server, so its process does all of Shardlift's work. The hosts are those of `make test-hosts`.
+
+Before that, a process reads slow logs of 10 MB and 100 MB, made of recorded entries with varied values and fields.
 """
 
 from __future__ import annotations
 
 import argparse
+import itertools
 import json
 import os
 import subprocess
@@ -26,6 +29,13 @@ from shardlift.model import EngineKind
 
 _INDICES = 10
 _FIELDS = ("title", "tag")
+_LOGS = Path(__file__).parents[1] / "tests/data/slow_logs"
+_READ_LOG = """
+import pathlib, sys
+from shardlift.cli.options.query_file import read_query_file
+read_query_file(pathlib.Path(sys.argv[1]))
+print(pathlib.Path("/proc/self/status").read_text())
+"""
 
 
 def measure(home: Path) -> tuple[float, float, float, int]:
@@ -44,6 +54,20 @@ def measure(home: Path) -> tuple[float, float, float, int]:
     return took_s, starts_s, usage.ru_maxrss / 1024, sum(found["compared"].values())
 
 
+def measure_slow_log(megabytes: int) -> None:
+    entries = [one for file in sorted(_LOGS.iterdir()) for one in file.read_text().splitlines() if "terms" not in one]
+    with tempfile.NamedTemporaryFile() as log:
+        for number, entry in enumerate(itertools.cycle(entries)):
+            if log.tell() >= megabytes * 10**6:
+                break
+            log.write(f"{entry}\n".replace("say", f"say{number}").replace("pages", f"pages{number}").encode())
+        log.flush()
+        begun_s = time.monotonic()
+        status = subprocess.check_output([sys.executable, "-c", _READ_LOG, log.name], text=True)
+    peak_mib = int(status.partition("VmHWM:")[2].split()[0]) / 1024
+    print(f"a slow log of {megabytes} MB: {time.monotonic() - begun_s:.1f} s, {peak_mib:.0f} MiB")
+
+
 def add(books: Books, documents: int) -> None:
     goods = [{name: one[name] for name in _FIELDS} for one in shop.goods(documents)]
     for number in range(_INDICES):
@@ -54,6 +78,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--documents", type=int, default=2000, help="of each index, at first")
     given = parser.parse_args()
+    for megabytes in (10, 100):
+        measure_slow_log(megabytes)
     with temporary_rack(1) as rack, tempfile.TemporaryDirectory() as home:
         books = open_small_books(rack, "opensearch", 1, role_of(EngineKind.OPENSEARCH, samples=True))
         for number in range(_INDICES):

@@ -14,7 +14,7 @@ from tests.hosts.books import Books
 INDEX = "journal"
 QUOTED = 'say "grün" \\ ], id[x]'
 SEARCHES = [
-    {"query": {"match": {"title": QUOTED}}, "highlight": {"fields": {"title": {}}}},
+    {"query": {"match": {"title": QUOTED}}},
     {"query": {"range": {"pages": {"gte": 2}}}, "sort": [{"pages": "desc"}]},
     {"size": 0, "aggs": {"months": {"date_histogram": {"field": "day", "calendar_interval": "month"}}}},
     {"query": {"terms": {"pages": list(range(100_000, 101_500))}}},  # longer than the limit of the text layout

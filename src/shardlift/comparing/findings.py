@@ -21,6 +21,7 @@ _COMPLEMENT = re.compile(r'"(?:regexp|include|exclude)": [^}]{0,200}~|/[^/"]{0,2
 _NAMED = re.compile(r"\[(\w{1,40})\]")
 _MONTH_NAME = re.compile(r"failed to parse date field .{1,100} with format \[[^\]]{0,60}(?:MMM|E)")
 _OF_DATES = "Month and day names depend on Java's locale data. Before the upgrade, switch to a numeric date format."
+_OF_DATE_PROCESSOR = 'Month and day names depend on the locale. Set it in the date processor, such as "locale": "en".'
 _REVIEW = "Check the breaking changes for this kind of query."
 _WORDS = {
     Change.FAILS: ("fails", "Fix the cause of this error before the upgrade."),
@@ -67,7 +68,7 @@ def _cause(query: Query, seen: Seen, names: Collection[str]) -> _Cause:
     change, text = seen.change, json.dumps([query.body, query.params]) + query.scripts
     if seen.said:
         of_date = change is Change.WRITE and "could not be parsed at index" in seen.said
-        remedy = _OF_DATES * bool(of_date or _MONTH_NAME.search(seen.said))
+        remedy = (_OF_DATE_PROCESSOR if query.simulates else _OF_DATES) * bool(of_date or _MONTH_NAME.search(seen.said))
         return _Cause((change, privacy.cause_of(seen.said, query, names)), remedy=remedy)
     if change in {Change.TOTAL, Change.MATCHES, Change.BUCKETS} and (known := _of_matches(text)):
         return known
@@ -146,6 +147,7 @@ def _finding(cause: _Cause, group: Sequence[tuple[Query, Seen]], names: Collecti
     labels = (one.label for one, _ in group if one.source is Source.GENERATED and not query.objects)
     subject = next(labels, "") or _subject(query, names)
     named = subject.split()[0] not in {"a", "an", "the"}  # a word of the query language keeps its spelling
+    located = [pair for pair in group if pair[0].source is not Source.GENERATED] or group
     difference = Difference(
         min((one.change for _, one in group), key=lambda change: change.rank),
         cause.title or f"{subject if named else subject[0].upper() + subject[1:]} {words}",
@@ -154,8 +156,8 @@ def _finding(cause: _Cause, group: Sequence[tuple[Query, Seen]], names: Collecti
         cause.remedy or remedy,
         shape_text(query),
         dict(Counter(one.origin for one, _ in group)),
-        tuple(dict.fromkeys(index for one, _ in group for index in one.indices))[:_NAMES_MAX],
-        tuple(dict.fromkeys(field for one, its in group for field in _fields(one, its, names)))[:_NAMES_MAX],
+        tuple(dict.fromkeys(index for one, _ in located for index in one.indices))[:_NAMES_MAX],
+        tuple(dict.fromkeys(field for one, its in located for field in _fields(one, its, names)))[:_NAMES_MAX],
         tuple(sorted({one.line for one, _ in group if one.line}))[:_LINES_MAX],
         tuple(dict.fromkeys(label for one, _ in group for label in one.objects))[:_LINES_MAX],
         dict(Counter(one.source for one, _ in group)),

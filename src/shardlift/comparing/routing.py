@@ -21,7 +21,7 @@ class Router:
     """`filters`: for each alias that has one, the filter of each copied index. None means all its documents."""
 
     def __init__(self, catalogue: Catalogue, copied: Collection[str], objects: StoredObjects, now: datetime) -> None:
-        self._catalogue, self._objects, self._now = catalogue, objects, now
+        self._meant, self._objects, self._now = cache(catalogue.meant), objects, now
         self._stand_ins = cache(lambda names: catalogue.stand_ins(names, copied))
         members = defaultdict[str, dict[str, Body | None]](dict)
         # An index's own definition comes last, and so replaces that of an index for which it stands in.
@@ -65,7 +65,7 @@ class Router:
         """The copies have none, so that a failing pipeline cannot hide the generated queries."""
         if "_search" not in query.endpoint or "search_pipeline" in query.body or query.logged:
             return {}
-        indices = self._catalogue.meant(query.indices)
+        indices = self._meant(query.indices)
         found = {self._objects.index_setting(one, "index.search.default_pipeline") for one in indices} - {""}
         return {"search_pipeline": found.pop()} if len(found) == 1 else {}
 

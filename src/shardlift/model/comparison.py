@@ -108,7 +108,7 @@ class Query:
     @property
     def simulates(self) -> bool:
         """Whether it runs documents through an ingest pipeline."""
-        return self.endpoint[-1] == "_simulate"
+        return (self.endpoint[0], self.endpoint[-1]) == ("_ingest", "_simulate")
 
     @property
     def only_validates(self) -> bool:

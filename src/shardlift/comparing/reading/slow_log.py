@@ -16,6 +16,7 @@ _SHARD = re.compile(r"\[([^\s\[\]]{1,255})\]\[\d{1,9}\]")
 _INDICES = re.compile(r"indices\[{1,2}([^\[\]]{0,4000})\]")  # of OpenSearch's request slow log
 _ECS_PREFIX = "elasticsearch.slowlog."
 _SOURCE = " source["
+_QUOTED = re.compile(r'"(?:[^"\\]|\\.)*"')
 _DECODER = json.JSONDecoder(strict=False)
 
 
@@ -43,6 +44,10 @@ def _parse_fields(fields: Mapping[str, Any], line: int) -> Query | Skip | None:
 
 
 def _parse_message(text: str, line: int) -> Query | Skip:
+    head, found, source = text.partition(f" {_ECS_PREFIX}source=")
+    if found and "search_type=" in head:  # Elasticsearch 8 with the log4j2.properties of 7
+        quoted = _QUOTED.match(source)
+        return _build_query(head, parse_json(quoted[0], line).value or "", line) if quoted else Skip.TRUNCATED
     head, found, source = text.partition(_SOURCE)
     if found and "search_type[" in head:
         return _build_query(head, source, line)

@@ -16,7 +16,7 @@ from shardlift.model.comparison import Origin, Query, Request
 from shardlift.planning.restoring.dependencies import Key, in_creation_order
 from shardlift.work.comparison.bench import Bench, fine, refusal
 
-NO_CALLER = "no query calls it; add one to --queries"
+NO_CALLER = "no compared query calls it; add one to --queries"
 NO_INPUT = "no stored document is usable input; add a _simulate request to --queries"
 
 
