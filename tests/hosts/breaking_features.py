@@ -42,7 +42,13 @@ def store_objects(app: Application, *, fixed: bool) -> None:
     app.admin("PUT _scripts/relevant", {"script": {"lang": "mustache", "source": search}})
     date = {"field": "issued", "formats": ["d MMMM yyyy"], **({"locale": "en"} if fixed else {})}
     received = {"field": "received", "value": "{{_ingest.timestamp}}"}
-    app.admin("PUT _ingest/pipeline/invoices", {"processors": [{"date": date}, {"set": received}]})
+    minute = {
+        "field": "received",
+        "target_field": "minute",
+        "formats": ["ISO8601"],
+        "output_format": "yyyy-MM-dd HH:mm",
+    }
+    app.admin("PUT _ingest/pipeline/invoices", {"processors": [{"date": date}, {"set": received}, {"date": minute}]})
 
 
 def install(books: Books, app: Application) -> None:

@@ -157,7 +157,7 @@ def test_equal_causes_are_one_finding_and_the_worst_comes_first() -> None:
 
     found = found_in(*[(made, ABC, scaled)] * 3, dated(made, "01 Jan 2021"), dated(MATCH, "05 Dez 2020"))
     (fails, example), (scores, _) = found
-    assert (fails.queries, fails.lines, fails.fields) == ({"file": 1, "made": 1}, (3,), ("sent", "title"))
+    assert (fails.queries, fails.lines, fails.fields) == ({"file": 1, "made": 1}, (3,), ("sent",))
     assert fails.new == "status 400: parse: failed to parse date field [?] with format [dd MMM yyyy]"
     assert "05 Dez 2020" in example.request
     assert "05 Dez 2020" in example.new

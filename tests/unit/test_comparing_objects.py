@@ -41,7 +41,9 @@ def test_a_query_keeps_its_alias_filter_and_its_default_search_pipeline_on_a_sta
 
 def test_pipeline_input_has_a_field_that_the_pipeline_reads() -> None:
     script = {"script": {"source": "ctx.gross = ctx['net'] * 2"}}
-    definition = {"processors": [{"grok": {"field": "log.line"}}, {"set": {"field": "seen"}}, script]}
+    definition = {
+        "processors": [{"grok": {"field": "log.line"}}, {"set": {"field": "seen"}}, {"trim": {"field": "seen"}}, script]
+    }
     sources = {"processed": {"seen": True, "gross": 2}, "other": {"log": {"line": "x"}}, "own": {"net": 1}}
     hits = {index: [{"_id": "1", "_source": one}] for index, one in sources.items()}
     assert [one["_index"] for one in choose_input([definition], hits, ["own", "processed"])] == ["own", "other"]

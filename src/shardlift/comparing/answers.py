@@ -162,9 +162,11 @@ def _simulation(reply: Reply) -> Answer:
 
 
 def _output(document: Mapping[str, Any]) -> dict[str, Any]:
-    return {key: document.get(key) for key in ("_index", "_id", "_routing")} | dict(
-        flatten(document.get("_source", {}))
-    )
+    """A field with the rounded ingest time gets the exact one, so that it varies between runs and counts as noise."""
+    now = document.get("_ingest", {}).get("timestamp")
+    fields = flatten(document.get("_source", {}))
+    output = {key: now if now and now[:16] in str(one).replace(" ", "T") else one for key, one in fields}
+    return {key: document.get(key) for key in ("_index", "_id", "_routing")} | output
 
 
 def sharing(answer: Answer, earlier: Answer) -> Answer:

@@ -13,13 +13,13 @@ from shardlift.text.readable import counted
 _SELECTORS = ("application", *map(str, Source), "scores", "warnings")
 
 
-def parse_selectors(words: Iterable[str]) -> tuple[str, ...]:
+def parse_selectors(words: Iterable[str], field: str = "fail_on") -> tuple[str, ...]:
     """Raises UsageError for an unknown word."""
     selectors = tuple(dict.fromkeys(map(spelled, words)))
     for one in selectors:
         if one not in _SELECTORS:
             remedy = f"{did_you_mean(one, _SELECTORS)}choose from {', '.join(_SELECTORS)}"
-            raise UsageError(f"unknown kind of finding {one[:40]!r}", field="fail_on", value=one[:40], remedy=remedy)
+            raise UsageError(f"unknown kind of finding {one[:40]!r}", field=field, value=one[:40], remedy=remedy)
     return selectors
 
 

@@ -26,7 +26,7 @@ def choose_input(definitions: Iterable[Body], hits: Mapping[str, Sequence[Body]]
 
     `definitions`: of the pipeline and of all that it calls. `hits`: by index. `users`: indices that have the pipeline.
     """
-    fields = [Field(path, path, {}) for path in set(_read_fields(list(definitions)))]
+    fields = [Field(path, path, {}) for path in set(_read_fields(list(definitions), set()))]
     ranked = [
         ((index in users, present), {"_index": index, "_id": hit["_id"], "_source": hit["_source"]})
         for index in hits
@@ -61,13 +61,16 @@ def usable_input(documents: Sequence[Body], trial: Body) -> list[Body]:
     ]
 
 
-def _read_fields(part: Any, parent: str = "") -> Iterator[str]:
+def _read_fields(part: Any, written: set[str], parent: str = "") -> Iterator[str]:
+    """Yield the fields that processors read, unless an earlier one has set them."""
     for one in part if isinstance(part, list) else ():
-        yield from _read_fields(one, parent)
+        yield from _read_fields(one, written, parent)
     for key, value in part.items() if isinstance(part, Mapping) else ():
         if not isinstance(value, str):
-            yield from () if key == "on_failure" else _read_fields(value, key)
-        elif key == "field" and parent not in _WRITE_ONLY and not value.startswith("_"):
+            yield from () if key == "on_failure" else _read_fields(value, written, key)
+        elif key == "field" and parent in _WRITE_ONLY:
+            written.add(value)
+        elif key == "field" and value not in written and not value.startswith("_"):
             yield value
         elif key == "source":
             yield from _READ_IN_SCRIPT.findall(value)

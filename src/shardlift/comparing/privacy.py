@@ -25,7 +25,7 @@ _CALENDAR = {
     for name in names.split()
 }
 _WORD = re.compile(r"\w+")
-_TEXT_MAX, _PATTERN_MAX = 1000, 30
+_TEXT_MAX, _PATTERN_MAX, _RUNS_MAX = 1000, 30, 5
 # Engines say these all the time, so they show nothing of a document that has them too.
 _USUAL = frozenset({
     "a", "an", "and", "at", "be", "by", "can", "date", "failed", "field", "for", "format", "in", "is", "it", "no",
@@ -39,7 +39,7 @@ def describe(value: Any) -> str:
     if isinstance(value, list) and len(value) == 1:
         return f"an array with {describe(value[0])}"
     if isinstance(value, str):
-        is_short = 0 < len(value) <= _PATTERN_MAX and value.isascii()
+        is_short = 0 < len(value) <= _PATTERN_MAX and value.isascii() and len(_RUN.findall(value)) <= _RUNS_MAX
         return f"a string like {_RUN.sub(_describe_run, value)}" if is_short else "a string"
     types = {bool: "a boolean", int: "an integer", float: "a decimal", list: "an array", dict: "an object"}
     return types.get(type(value), "no value")

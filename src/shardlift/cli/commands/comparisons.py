@@ -112,7 +112,7 @@ def _seconds(listen: str | None) -> float | None:
 def _selectors(words: list[str]) -> tuple[str, ...]:
     from shardlift.comparing.gate import parse_selectors  # noqa: PLC0415 - slow to import
 
-    return parse_selectors(listed(words) or ("",))
+    return parse_selectors(listed(words) or ("",), "--fail-on")
 
 
 def _has_passed(found: Document) -> bool:
