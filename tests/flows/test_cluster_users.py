@@ -164,6 +164,19 @@ async def test_a_node_of_an_earlier_version_changes_its_user_when_it_is_started_
         assert not reads(before, data / "nodes" / "0" / "shard")
 
 
+async def test_data_that_was_set_aside_under_the_former_user_is_discarded(cluster_id: str) -> None:
+    async with host_of(cluster_id, node_user="nobody") as host:
+        aside, before = host.root / "data.t1", node_user("nobody")
+        for directory in (aside, aside / "nodes", aside / "backups"):
+            directory.mkdir(mode=0o750)
+            os.chown(directory, before.uid, before.gid)
+        driver = LocalDriver(host.settings.model_copy(update={"node_user": ""}), host.store)
+        await driver.start(host.node)
+        await driver.discard(host.node, key="t1")
+        assert not aside.exists()
+        assert [path.name for path in (host.root / "data").iterdir()] == ["backups"]
+
+
 async def test_a_repeated_create_takes_nothing_from_a_node_that_runs(cluster_id: str) -> None:
     """An earlier version was killed while it created the cluster, and this version continues."""
     async with host_of(cluster_id, node_user="nobody") as host:

@@ -24,7 +24,7 @@ from shardlift.hosts.local.created_config import MARKER, files_in, marked, new_d
 from shardlift.hosts.local.layout import NodePaths, read_json, write_json
 from shardlift.hosts.local.render import yml_name
 from shardlift.hosts.local.this_machine import FolderAgent, ThisMachine, in_thread
-from shardlift.hosts.local.users import OTHERS, NodeUser, SystemUsers
+from shardlift.hosts.local.users import OTHERS, NodeUser, SystemUsers, owner
 from shardlift.hosts.protocol import Backup, ProcessSeen, Provisioner, Restored
 from shardlift.images.store import ImageStore, UnpackedImage
 from shardlift.model import EngineKind, Image, NewHost, Node, PluginSeen
@@ -167,6 +167,7 @@ class LocalDriver(AgentKeeper, Provisioner):
         return await self._change("switch", key, node, str(engine), json.dumps(fresh_data))
 
     async def hand_over(self, source: Node, target: Node, *, key: str) -> bool:
+        await self._on(target, _transfer_old_data)
         return await self._change("take", key, target, self.unit(source))
 
     async def restore(self, node: Node, image: Image, *, key: str, zone: str | None = None) -> Restored:
@@ -245,6 +246,7 @@ class LocalDriver(AgentKeeper, Provisioner):
 
     async def discard(self, node: Node, *, key: str) -> None:
         await super().discard(node, key=key)
+        await self._on(node, _transfer_old_data)
         await self._change("discard", key, node)
 
     # ---- helpers -----------------------------------------------------------------------------------------------------
@@ -297,6 +299,15 @@ def _take_up(paths: NodePaths, key: str) -> None:
         (paths.root / f"config.{key}.new").rename(paths.config)
     for left in paths.root.glob(f"config.{key}.*"):
         guarded.remove(left, ignore_errors=True)
+
+
+def _transfer_old_data(paths: NodePaths) -> None:
+    """Give set-aside data directories to the node's current user, who moves foreign files back out of them.
+
+    The user changes when a node of an earlier release restarts.
+    """
+    if os.geteuid() == 0 and (user := owner(paths.data)) is not None:
+        user.own(*paths.root.glob("data.*"))
 
 
 def _share_snapshots(paths: NodePaths, user: NodeUser) -> None:
