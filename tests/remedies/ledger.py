@@ -9,7 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 # What the engines' archives for tests have no module for.
-NOT_IN_THE_ARCHIVES = ("/_ssl", "/_migration", "/_nodes/shutdown", "/_plugins")
+IN_X_PACK_6 = ("/_ml", "/_xpack")  # the vendor's distribution of Elasticsearch 6.8 serves these
+NOT_IN_THE_ARCHIVES = ("/_ssl", "/_migration", "/_nodes/shutdown", "/_plugins", *IN_X_PACK_6)
 
 
 @dataclass(frozen=True)

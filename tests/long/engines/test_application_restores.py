@@ -16,6 +16,8 @@ from tests.engine import secured
 from tests.engine.application import EVENTS, PRODUCTS, USER
 from tests.engine.full_distribution import ELASTICSEARCH_6, OPENSEARCH_2
 from tests.engine.restoring import Site, open_site
+from tests.remedies.ledger import IN_X_PACK_6
+from tests.remedies.sources import fixed_questions
 from tests.support.api.running_server import until
 
 pytestmark = pytest.mark.timeout(900)
@@ -262,6 +264,13 @@ def test_feature_states_are_restored_only_on_request(site_of: OpenSite) -> None:
 
         site.restore("--indices", "-*", "--feature-states", "security", "--yes")
         until(has_user, bool)
+
+
+def test_x_pack_serves_the_requests_that_remedies_print_for_it(site_of: OpenSite) -> None:
+    paths = [path for path in fixed_questions() if path.startswith(IN_X_PACK_6)]
+    assert paths
+    with site_of(ELASTICSEARCH_6, "shop") as site:
+        assert {path: site.cluster.call("GET", path).status_code for path in paths} == dict.fromkeys(paths, 200)
 
 
 def test_a_check_reads_the_deprecations_of_elasticsearch_6(site_of: OpenSite) -> None:
