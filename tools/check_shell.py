@@ -1,4 +1,4 @@
-"""Run ShellCheck on the host agent. Its files share variables, so this checks the two assembled programs."""
+"""Run ShellCheck on the host agent. Its files share variables, so this checks the assembled programs."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 
 from shardlift.hosts.agent import systemd
 from shardlift.hosts.agent.node import joined
+from shardlift.hosts.compose import helper
 from shardlift.hosts.local import this_machine
 
 # These files are older than the check. Never add one.
@@ -29,8 +30,9 @@ def check_program(parts: Sequence[str]) -> Iterator[str]:
 
 
 if __name__ == "__main__":
+    programs = systemd.PARTS.split(), this_machine.PARTS, helper.PARTS
     try:
-        findings = dict.fromkeys([*check_program(systemd.PARTS.split()), *check_program(this_machine.PARTS)])
+        findings = dict.fromkeys(one for parts in programs for one in check_program(parts))
     except FileNotFoundError:
         sys.exit("ShellCheck is not installed. Run as root: apt-get install shellcheck")
     sys.exit("\n".join(findings) or None)

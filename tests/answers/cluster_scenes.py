@@ -67,6 +67,15 @@ async def scene_overview(stage: Stage) -> None:
     assert (seen.running_snapshots, seen.running_work, seen.leaving, seen.jobs) == (0, (), frozenset(), frozenset())
 
 
+async def scene_data_mounts(stage: Stage) -> None:
+    assert await stage.reader._ask(calls.JVM_ARGUMENTS, parse.started_by_image) == frozenset()
+    mounts = await stage.reader._ask(calls.MOUNTS, parse.data_mounts)
+    assert mounts.keys() == {stage.a, stage.b}
+    for (mount,) in mounts.values():
+        assert mount.path.startswith(mount.mount_point)
+        assert (mount.mount_point[0], "(" in mount.mount_point, mount.file_system.isalnum()) == ("/", False, True)
+
+
 def _nodes(stage: Stage, seen: Observation) -> None:
     assert ({node.name for node in seen.nodes}, seen.elected) == ({stage.a, stage.b}, stage.a)
     for node in seen.nodes:

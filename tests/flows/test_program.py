@@ -14,8 +14,6 @@ import pytest
 
 from shardlift.system.program import run_program
 
-COMPOSE = Path(__file__).parents[2] / "docs" / "examples" / "compose.sh"
-
 
 def begun(output: Path) -> None:
     """Wait until the program has written something."""
@@ -72,24 +70,3 @@ def test_a_program_outlives_a_killed_shardlift(tmp_path: Path) -> None:
     assert not done.exists()
     while not done.exists():
         time.sleep(0.05)
-
-
-def test_the_example_for_compose_changes_one_node(tmp_path: Path) -> None:
-    """Docker is a program here that writes down its arguments."""
-    (tmp_path / "compose.sh").write_text(COMPOSE.read_text())
-    (tmp_path / ".env").write_text("VERSION_DATA_1=2.19.4\nVERSION_DATA_10=2.19.4\n")
-    docker = tmp_path / "docker"
-    docker.write_text('#!/bin/sh\necho "$@" >> calls\n')
-    docker.chmod(0o755)
-    environment = {"PATH": f"{tmp_path}:/usr/bin:/bin", "SHARDLIFT_NODE": "data-1", "SHARDLIFT_VERSION": "3.4.0"}
-    for action in ("stop", "stop", "install", "start"):
-        words = ["/bin/sh", str(tmp_path / "compose.sh")]
-        subprocess.run(words, env={**environment, "SHARDLIFT_ACTION": action}, check=True, timeout=20)
-    assert (tmp_path / ".env").read_text() == "VERSION_DATA_1=3.4.0\nVERSION_DATA_10=2.19.4\n"
-    assert (tmp_path / "calls").read_text().splitlines() == [
-        "compose pull data-1",
-        "compose stop data-1",
-        "compose pull data-1",
-        "compose stop data-1",
-        "compose up --detach --no-deps data-1",
-    ]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shardlift.execution.nodes.log_cause import cause_in
+from shardlift.text.log_cause import cause_in
 
 BOOT = "[2026-01-02T03:04:05,678][ERROR][o.o.b.OpenSearch] [a] uncaught exception in thread [main]"
 

@@ -8,10 +8,10 @@ from dataclasses import replace
 import pytest
 
 from shardlift.engine import calls, parse
-from shardlift.execution.nodes.log_cause import refused_option
 from shardlift.model import EngineKind, NodeSeen, Policy, StepStatus, SubStep, TaskStatus, Version
 from shardlift.planning.advice.by_hand import instruction, new_source, restart_instruction, upgrade_commands
 from shardlift.summary.of_cluster import trouble_summary
+from shardlift.text.log_cause import refused_option
 from shardlift.watching.monitor import Reading
 from tests.support.clusters.observations import NEW, member
 from tests.support.clusters.samples import START

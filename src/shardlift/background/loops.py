@@ -95,6 +95,7 @@ def import_slow_libraries() -> None:
         "hosts.ssh.command_log",
         "hosts.ssh.sandbox",
         "hosts.local.driver",
+        "hosts.compose.keeper",
         "engine.rest",
     ):
         import_module(f"shardlift.{module}")

@@ -196,6 +196,10 @@ class Settings(BaseSettings):
         description="OpenSSH client configuration for the hosts of existing clusters; empty: ~/.ssh/config of the user "
         "that Shardlift runs as",
     )
+    helper_image: str = Field(
+        default="debian:12-slim",
+        description="Debian-based container image in which Shardlift works on the data of Compose nodes",
+    )
     gate_interval_s: float = Field(default=5, gt=0, description="pause between two readings that a gate compares")
     project_clusters_max: int = Field(
         default=20,

@@ -40,6 +40,7 @@ def tls_context(access: Access) -> ssl.SSLContext | None:
         context = _pinned(pinned)
     elif access.ca_pem is not None:
         _trust(context, access.ca_pem)
+        context.check_hostname = access.compose is None  # Docker has already selected the container
     if access.client_pem is not None:
         _present(context, access.client_pem)
     return context

@@ -113,6 +113,12 @@ PLACES = Call(
         "timeout": "3s",
     },
 )
+JVM_ARGUMENTS = Call(
+    "GET",
+    "/_nodes/jvm",
+    {"filter_path": _fields("nodes.*.", ("name", "jvm.pid", "jvm.input_arguments")), "timeout": "3s"},
+)
+MOUNTS = Call("GET", "/_nodes/stats/fs", {"filter_path": "nodes.*.name,nodes.*.fs.data", "timeout": "3s"})
 VERSIONS = Call("GET", "/_nodes/_all/none", {"filter_path": "nodes.*.version", "timeout": "3s"})
 OWN_VERSION = Call("GET", "/_nodes/_local/none", {"filter_path": "nodes.*.version"})
 OWN_NAME = Call("GET", "/_nodes/_local/none", {"filter_path": "nodes.*.name"})

@@ -11,11 +11,15 @@ from urllib.parse import urlsplit
 
 from cryptography import x509
 
+from shardlift.engine.relay import Relay
+
 _AT_ONCE = 20
 _ONE_S, _ALL_S = 3.0, 10.0
 
 
-async def served_until(urls: Iterable[str], tls: ssl.SSLContext | None) -> dict[str, datetime]:
+async def served_until(
+    urls: Iterable[str], tls: ssl.SSLContext | None, relay: Relay | None = None
+) -> dict[str, datetime]:
     """Return the end of each certificate, by URL. Omits plain HTTP, and servers that do not answer in time.
 
     This sends nothing after the handshake, and so no login.
@@ -27,7 +31,7 @@ async def served_until(urls: Iterable[str], tls: ssl.SSLContext | None) -> dict[
         for url in left:
             with suppress(OSError, ValueError):
                 async with asyncio.timeout(_ONE_S):
-                    found[url] = x509.load_der_x509_certificate(await _served(url, tls)).not_valid_after_utc
+                    found[url] = x509.load_der_x509_certificate(await _served(url, tls, relay)).not_valid_after_utc
 
     if tls is not None:
         with suppress(TimeoutError):
@@ -36,20 +40,25 @@ async def served_until(urls: Iterable[str], tls: ssl.SSLContext | None) -> dict[
     return found
 
 
-async def _served(url: str, tls: ssl.SSLContext | None) -> bytes:
+async def _served(url: str, tls: ssl.SSLContext | None, relay: Relay | None) -> bytes:
     """Try `tls` first, because a server may want its client certificate. But it refuses an expired certificate."""
     try:
-        return await _handshake(url, tls)
+        return await _handshake(url, tls, relay)
     except ssl.SSLCertVerificationError:
         curious = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         curious.check_hostname, curious.verify_mode = False, ssl.CERT_NONE
-        return await _handshake(url, curious)
+        return await _handshake(url, curious, relay)
 
 
-async def _handshake(url: str, tls: ssl.SSLContext | None) -> bytes:
+async def _handshake(url: str, tls: ssl.SSLContext | None, relay: Relay | None) -> bytes:
     parts = urlsplit(url)
     loop = asyncio.get_running_loop()
-    connection, _ = await loop.create_connection(asyncio.Protocol, parts.hostname or "", parts.port or 443, ssl=tls)
+    host, port = parts.hostname or "", parts.port or 443
+    if relay is None:
+        connection, _ = await loop.create_connection(asyncio.Protocol, host, port, ssl=tls)
+    else:
+        relayed = await relay(host, port)
+        connection, _ = await loop.create_connection(asyncio.Protocol, sock=relayed, ssl=tls, server_hostname=host)
     try:
         return bytes(connection.get_extra_info("ssl_object").getpeercert(binary_form=True))
     finally:

@@ -28,6 +28,7 @@ from shardlift.model import (
     Version,
     VotingSeen,
 )
+from shardlift.model.readiness import DataMount
 
 Json = Any
 
@@ -105,6 +106,27 @@ def places(info: Json) -> dict[str, tuple[str, int, Mapping[str, str]]]:
         folders = {str(name): _words(value) for name, value in _at(node, "settings", "path").items()}
         found[str(node["name"])] = address, int(_at(node, "jvm").get("pid", 0)), folders
     return found
+
+
+def started_by_image(info: Json) -> frozenset[str]:
+    """Return the nodes that are the first process of a container, or that a vendor's entrypoint has started."""
+    return frozenset(
+        node["name"]
+        for node in info.get("nodes", {}).values()
+        if _at(node, "jvm").get("pid") == 1
+        or any(one.endswith(".cgroups.hierarchy.override=/") for one in _at(node, "jvm").get("input_arguments", ()))
+    )
+
+
+def data_mounts(stats: Json) -> dict[str, tuple[DataMount, ...]]:
+    """Return the file system of each data path, by node name. The engine writes a mount as `/ (overlay)`."""
+    return {
+        str(node["name"]): tuple(
+            DataMount(one["path"], one["mount"].rpartition(" (")[0], one["type"])
+            for one in _at(node, "fs").get("data", ())
+        )
+        for node in stats.get("nodes", {}).values()
+    }
 
 
 def _words(value: object) -> str:

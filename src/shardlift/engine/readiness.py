@@ -12,8 +12,8 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any, Protocol, TypeVar
 
-from shardlift.engine.calls import STATS, Call
-from shardlift.engine.parse import flat_value
+from shardlift.engine.calls import JVM_ARGUMENTS, MOUNTS, STATS, Call
+from shardlift.engine.parse import data_mounts, flat_value, started_by_image
 from shardlift.errors import EngineError
 from shardlift.model import Deprecation, EngineKind, HostSeen, NodeSeen, Readiness, TemplateSeen, Version
 
@@ -74,7 +74,11 @@ async def read_readiness(ask: Ask, nodes: tuple[NodeSeen, ...], known: tuple[Tem
     secured = any(plugin.name == _SECURITY_PLUGIN for node in nodes for plugin in node.plugins)
     only_6 = all(node.version.major < _FIRST_WITHOUT_XPACK_PREFIX for node in nodes)
     before_bug = any(node.engine is EngineKind.OPENSEARCH and node.version < _FIRST_NESTED_SORT_BUG for node in nodes)
-    formats, nested = await asyncio.gather(
+    containers = {node.name for node in nodes if node.installed_as == "docker" or node.named_by_container}
+    undecided = any(node.may_be_container and node.name not in containers for node in nodes)
+    containers |= await optional(JVM_ARGUMENTS, started_by_image, wanted=undecided) or set()
+    mounts, formats, nested = await asyncio.gather(
+        optional(MOUNTS, data_mounts, wanted=bool(containers)),
         optional(DATE_FORMATS, date_formats, wanted=elasticsearch and only_6),
         optional(NESTED, has_nested_documents, wanted=before_bug),
     )
@@ -97,6 +101,8 @@ async def read_readiness(ask: Ask, nodes: tuple[NodeSeen, ...], known: tuple[Tem
         unread=unread,
         date_formats=formats or {},
         nested_documents=bool(nested),
+        containers=frozenset(containers),
+        data_mounts=mounts or {},
     )
 
 
@@ -240,6 +246,8 @@ def agents_of(body: Json) -> frozenset[str]:
 
 def is_old_security(body: Json) -> bool:
     """Return whether the documents have the older format. Raises ValueError if the plugin says something else."""
+    if "no handler found" in str(body.get("error")):  # the plugin is installed, but disabled
+        return False
     message = str(body["message"])
     if "already migrated" in message:
         return False

@@ -19,6 +19,7 @@ from shardlift.engine.cluster_objects import RestObjects
 from shardlift.engine.indices import RestIndices
 from shardlift.engine.protocol import Engine
 from shardlift.engine.readiness import lasting_searches, read_readiness, templates
+from shardlift.engine.relay import Relay
 from shardlift.engine.restores import RestRestores
 from shardlift.engine.samples import RestSamples
 from shardlift.engine.snapshots import RestSnapshots
@@ -82,6 +83,7 @@ class RestEngine(RestSnapshots, Engine):
         self.samples: RestSamples = RestSamples(transport)
         self.refused: list[str] = []
         self._with_state: bool | None = None
+        self._has_read_names = False
         self._closed_have_shards = False  # once true, it stays so, because nodes are only upgraded
 
     async def __aenter__(self) -> Self:
@@ -95,6 +97,7 @@ class RestEngine(RestSnapshots, Engine):
     ) -> Observation:
         at = datetime.now(UTC)
         state_call = calls.metadata(templates=readiness)
+        known_ids = dict(self._transport.names.ids)
         health = await self.health()  # first, so that the call with more patience goes to a node that answers
         members, routing, metadata, settings, stats, running, work = await asyncio.gather(
             self._members(),
@@ -106,6 +109,8 @@ class RestEngine(RestSnapshots, Engine):
             self._or_none(self._ask(calls.RUNNING_SNAPSHOTS, parse.running_snapshots)),
             self._or_none(self._ask(calls.RUNNING_WORK, parse.running_work)),
         )
+        if self._transport.names.ids != known_ids:  # the other responses may have an emptied node's reported name
+            return await self.observe(readiness=readiness, backups=backups, abandoned=abandoned)
         copies, node_names = routing
         nodes, elected = members
         stats = stats or {}
@@ -120,7 +125,7 @@ class RestEngine(RestSnapshots, Engine):
                 self._transport.certificates(),
                 self._or_none(lasting_searches(self._ask, nodes, stats)),
             )
-            ready = replace(ready, served=served, open_searches=searches or {})
+            ready = replace(ready, served=served, open_searches=searches or {}, endpoints=len(self._transport.order()))
             settings = parse.with_masters_file(
                 settings, next((one.settings for one in ready.hosts if one.node == elected), {})
             )
@@ -166,7 +171,7 @@ class RestEngine(RestSnapshots, Engine):
     async def answers(self, node: str) -> bool:
         try:
             if not self._transport.knows(node):  # a spare node
-                return bool((await self._transport.ask(calls.heard_of(node))).get("nodes"))
+                return bool((await self._transport.ask(calls.heard_of(await self._selector(node)))).get("nodes"))
             await self._transport.ask_node(node, calls.ROOT, timeout_s=_ANSWERS_WITHIN_S)
         except EngineError as error:
             return error.status in _STATUS_OK
@@ -228,10 +233,10 @@ class RestEngine(RestSnapshots, Engine):
         if _before(oldest, _FIRST_VOTING):
             return False
         if _before(oldest, _FIRST_VOTING_BY_NAME):
-            await self._transport.ask(calls.exclude_from_voting_first(node))
-        elif "," not in node:
+            await self._transport.ask(calls.exclude_from_voting_first(await self._selector(node)))
+        elif "," not in node and await self._selector(node) == node:
             await self._transport.ask(calls.exclude_from_voting("node_names", node))
-        else:  # the engine would read the names of several nodes
+        else:  # the engine would read the names of several nodes, or of none
             ids = [member.id for member in await self.nodes() if member.name == node]
             if not ids:
                 raise EngineError(f"{node} is not in the cluster, and its name has a comma", remedy="start it again")
@@ -250,7 +255,7 @@ class RestEngine(RestSnapshots, Engine):
         await self._transport.ask(calls.set_upgrade_mode(feature, on=on))
 
     async def explain(self, copy: ShardCopy) -> Explanation:
-        node = copy.node if copy.state is not CopyState.UNASSIGNED else None
+        node = await self._selector(copy.node) if copy.node and copy.state is not CopyState.UNASSIGNED else None
         return await self._ask(calls.explain(copy, node), lambda body: explain.explanation(copy, body))
 
     async def retry_failed(self) -> None:
@@ -263,7 +268,11 @@ class RestEngine(RestSnapshots, Engine):
         return await self._reroute(moves, dry_run=False)
 
     async def _reroute(self, moves: tuple[Move, ...], *, dry_run: bool) -> tuple[MoveVerdict, ...]:
-        call = calls.moves(moves, dry_run=dry_run, metric=await self._reroute_has_state())
+        selected = [
+            replace(move, source=await self._selector(move.source), target=await self._selector(move.target))
+            for move in moves
+        ]
+        call = calls.moves(tuple(selected), dry_run=dry_run, metric=await self._reroute_has_state())
         return await self._ask(call, lambda body: explain.move_verdicts(moves, body))
 
     async def _reroute_has_state(self) -> bool:
@@ -278,7 +287,7 @@ class RestEngine(RestSnapshots, Engine):
         await self._transport.ask(calls.flush(synced=synced))
 
     async def retained(self, node: str) -> tuple[RetainedCopy, ...]:
-        return await self._ask(calls.retained(node), parse.retained)
+        return await self._ask(calls.retained(await self._selector(node)), parse.retained)
 
     async def in_flight(self, node: str) -> int | None:
         try:
@@ -288,7 +297,9 @@ class RestEngine(RestSnapshots, Engine):
             return None
 
     async def recoveries(self) -> tuple[Recovery, ...]:
-        return await self._ask(calls.recoveries(hidden_and_closed=await self._closed_count()), parse.recoveries)
+        found = await self._ask(calls.recoveries(hidden_and_closed=await self._closed_count()), parse.recoveries)
+        stored = self._transport.names.to_stored
+        return tuple(replace(one, source=stored(one.source), target=stored(one.target)) for one in found)
 
     async def close(self) -> None:
         try:
@@ -299,11 +310,33 @@ class RestEngine(RestSnapshots, Engine):
     async def _members(self) -> tuple[tuple[NodeSeen, ...], str | None]:
         state, info = await asyncio.gather(self._transport.ask(calls.MEMBERS), self._transport.ask(calls.NODES))
         nodes = _read(calls.NODES, lambda body: parse.with_processors(parse.members(state, body), body), info)
+        if await self._identify_emptied(nodes):
+            return await self._members()
         _require_names(nodes)
+        self._has_read_names, renamed = True, self._transport.names.renamed
+        nodes = tuple(
+            replace(node, reported_name=renamed[node.name]) if node.name in renamed else node for node in nodes
+        )
         doubtful = [name for name in parse.disguised(nodes) if self._transport.knows(name)]
         own = await asyncio.gather(*(self._or_none(self._own_version(name)) for name in doubtful))
         nodes = parse.with_own_versions(nodes, dict(zip(doubtful, own, strict=True)))
         return nodes, _read(calls.MEMBERS, parse.elected, state)
+
+    async def _identify_emptied(self, nodes: tuple[NodeSeen, ...]) -> bool:
+        """Recognize nodes with both a new container ID and a new node ID by their URL. Return whether there are any."""
+        ids, present = self._transport.names.ids, {node.name for node in nodes}
+        unknown = {node.name: node.id for node in nodes if node.named_by_container and node.name not in ids}
+        missing = [name for name in ids if unknown and name not in present and self._transport.knows(name)]
+        reported = await asyncio.gather(*(_name_at(self._transport, name, _ANSWERS_WITHIN_S) for name in missing))
+        found = {name: unknown[own] for name, own in zip(missing, reported, strict=True) if own in unknown}
+        found = {name: node_id for name, node_id in found.items() if node_id not in ids.values()}
+        ids.update(found)
+        return bool(found)
+
+    async def _selector(self, node: str) -> str:
+        if node in self._transport.names.ids and not self._has_read_names:
+            await self._members()
+        return self._transport.names.to_selector(node)
 
     async def _own_version(self, node: str) -> Version:
         body = await self._transport.ask_node(node, calls.OWN_VERSION, timeout_s=_ANSWERS_WITHIN_S)
@@ -350,7 +383,7 @@ def open_engine(nodes: Iterable[Node]) -> RestEngine:
     return _GuardedEngine(Transport({node.name: node.url for node in nodes}, request_timeout_s=_CREATED_TIMEOUT_S))
 
 
-def open_adopted(nodes: Iterable[Node], access: Access) -> RestEngine:
+def open_adopted(nodes: Iterable[Node], access: Access, relay: Relay | None = None) -> RestEngine:
     """Return a client for an adopted cluster. It knows a node by its name if `access` has the URL of this node."""
     names = {node.url: node.name for node in nodes}
     endpoints = {names.get(url, url): url for url in access.urls}
@@ -361,6 +394,8 @@ def open_adopted(nodes: Iterable[Node], access: Access) -> RestEngine:
             authorization=access.authorization,
             tls=tls_context(access),
             cluster_uuid=access.cluster_uuid,
+            node_ids=access.node_ids,
+            relay=relay,
         )
     )
 
@@ -383,20 +418,35 @@ async def reachable(access: Access, urls: Mapping[str, str]) -> tuple[frozenset[
     return frozenset(name for name, answer in zip(urls, own, strict=True) if answer), frozenset(urls.keys() & given)
 
 
+async def identify_nodes(access: Access, urls: Mapping[str, str], relay: Relay) -> dict[str, str]:
+    """Return the key of the URL at which each node of the cluster responds, by the node's own name."""
+    tls = await asyncio.to_thread(tls_context, access)
+    transport = Transport(
+        urls, request_timeout_s=_OWN_URL_S, authorization=access.authorization, tls=tls, relay=relay,
+        cluster_uuid=access.cluster_uuid,
+    )  # fmt: skip
+    try:
+        keys = [key for key in urls if not await transport.identity.is_stray(key)]
+        names = await asyncio.gather(*(_name_at(transport, key) for key in keys))
+    finally:
+        await transport.close()
+    return {name: key for name, key in zip(names, keys, strict=True) if name is not None}
+
+
 async def answers_as(transport: Transport, name: str) -> bool:
     """Return whether the node of this name answers at the URL that the transport has for it."""
     return await _name_at(transport, name) == name
 
 
-async def _name_at(transport: Transport, endpoint: str) -> str | None:
+async def _name_at(transport: Transport, endpoint: str, timeout_s: float = _OWN_URL_S) -> str | None:
     try:
-        (node,) = (await transport.ask_node(endpoint, calls.OWN_NAME, timeout_s=_OWN_URL_S))["nodes"].values()
+        (node,) = (await transport.ask_node(endpoint, calls.OWN_NAME, timeout_s=timeout_s))["nodes"].values()
         return str(node["name"])
     except (EngineError, LookupError, TypeError, ValueError, AttributeError):
         return None
 
 
-async def enter(access: Access) -> tuple[RestEngine, str]:
+async def enter(access: Access, relay: Relay | None = None) -> tuple[RestEngine, str]:
     """Return a client for an existing cluster, and the name of the cluster. Close the client after use.
 
     Raises UsageError if nothing answers there, or something else than Elasticsearch or OpenSearch. Raises EngineError
@@ -404,7 +454,11 @@ async def enter(access: Access) -> tuple[RestEngine, str]:
     """
     tls = await asyncio.to_thread(tls_context, access)
     transport = Transport(
-        {url: url for url in access.urls}, request_timeout_s=_TIMEOUT_S, authorization=access.authorization, tls=tls
+        {url: url for url in access.urls},
+        request_timeout_s=_TIMEOUT_S,
+        authorization=access.authorization,
+        tls=tls,
+        relay=relay,
     )
     try:
         return _GuardedEngine(transport), await cluster_name(transport)

@@ -30,6 +30,8 @@ from yarl import URL
 from shardlift.engine.calls import ALIVE, Call, CallError
 from shardlift.engine.handshake import served_until
 from shardlift.engine.identity import Identity
+from shardlift.engine.node_names import NodeNames
+from shardlift.engine.relay import RELAY_SETUP_S, Relay, RelayConnector
 from shardlift.errors import EngineError, may_pass
 from shardlift.text.printed import printable
 
@@ -53,7 +55,7 @@ class Transport:
     """Send calls to the nodes of one cluster. `endpoints`: base URLs by node name. `request_timeout_s`: per call.
 
     `authorization` is the HTTP header of that name. `tls`: for HTTPS. `cluster_uuid`: the engine's own id of the
-    cluster, None if it is not known.
+    cluster, None if it is not known. `node_ids`: see `NodeNames`. `relay`: None to connect directly.
     """
 
     def __init__(
@@ -64,6 +66,8 @@ class Transport:
         authorization: str | None = None,
         tls: SSLContext | None = None,
         cluster_uuid: str | None = None,
+        node_ids: Mapping[str, str] | None = None,
+        relay: Relay | None = None,
     ) -> None:
         if not endpoints:
             raise EngineError("Shardlift knows no node of the cluster", remedy="see `shardlift cluster show`")
@@ -73,6 +77,8 @@ class Transport:
         login = {} if authorization is None else {"Authorization": authorization}
         self._headers = {"Content-Type": "application/json", "User-Agent": "shardlift", **login}
         self._tls = tls
+        self._relay = relay
+        self.names = NodeNames(node_ids or {})
         self._session: aiohttp.ClientSession | None = None
         self._closed = False
         self.identity = Identity(tuple(endpoints), self.send, cluster_uuid)
@@ -102,7 +108,7 @@ class Transport:
             params["master_timeout"] = _millis(max(0.1, (timeout_s - (wait_s or 0)) * _MASTER_SHARE))
         url = URL(f"{self._urls[name]}{call.path}?{urlencode(params)}", encoded=True)
         try:
-            async with asyncio.timeout(timeout_s):
+            async with asyncio.timeout(timeout_s + (RELAY_SETUP_S if self._relay else 0)):
                 status, target, text = await self._exchange(call, url)
         except (aiohttp.ClientError, OSError, UnicodeError) as error:
             raise CallError(f"{name} {_no_answer(error, timeout_s)}", cause=error) from None
@@ -118,6 +124,7 @@ class Transport:
                 raise CallError(f"{name} answered something that is not JSON") from None
             body = None
         if good or (status in call.answers and isinstance(body, Mapping)):
+            self.names.translate(body)
             return body
         raise CallError(_refusal(name, status, error_reason(body, text)), status)
 
@@ -126,7 +133,9 @@ class Transport:
         if self._closed:  # other calls still run if one of several fails, and nobody would close their new session
             raise aiohttp.ClientConnectionError
         self._session = self._session or aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(limit=0, limit_per_host=_CONNECTIONS, ssl=self._tls or True),
+            connector=RelayConnector(self._relay, self._tls)
+            if self._relay
+            else aiohttp.TCPConnector(limit=0, limit_per_host=_CONNECTIONS, ssl=self._tls or True),
             headers=self._headers,
             skip_auto_headers=("Accept", "Accept-Encoding"),
             cookie_jar=aiohttp.DummyCookieJar(),
@@ -145,7 +154,7 @@ class Transport:
 
     async def certificates(self) -> dict[str, datetime]:
         """Return until when the certificate at each HTTPS URL is valid."""
-        return await served_until(self._urls.values(), self._tls)
+        return await served_until(self._urls.values(), self._tls, self._relay)
 
     def order(self) -> tuple[str, ...]:
         """Return all nodes, first the one that answered last."""

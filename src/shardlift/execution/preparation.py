@@ -36,7 +36,7 @@ async def host_reports(hosts: Hosts, cluster: Cluster, image: Image, intent: Int
     if intent.policy.operated:
         return {}
     if intent.kind is TaskKind.UPGRADING:
-        return await hosts.inspect(cluster.nodes, image if intent.rehearse else None)
+        return await (hosts.inspect if intent.rehearse else hosts.preview)(cluster.nodes, image)
     # A node that moves does not start on its present host again.
     staying = [node for node in cluster.nodes if node.name in (intent.chosen or ()) and node.name not in intent.hosts]
     reports = await hosts.inspect_start(staying)

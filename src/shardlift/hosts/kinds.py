@@ -3,7 +3,8 @@
 from dataclasses import dataclass
 
 from shardlift.errors import UsageError
-from shardlift.model import ADOPTED, SSH
+from shardlift.model import ADOPTED, SSH, Access
+from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE
 
 
 @dataclass(frozen=True, slots=True)
@@ -12,7 +13,8 @@ class Kind:
 
     `created`: Shardlift creates and deletes such clusters, with up to `nodes_max` nodes. It only adopts all others.
     `real`: they have engines and data. `canary`: by default, the first node waits for approval. `sited`: only servers
-    in their network reach the hosts. `by_hand`: only an operator can work on the hosts.
+    in their network reach the hosts. `by_hand`: only an operator can work on the hosts. `bound`: adopted on this
+    machine, so no other may work on it. `compose`: its nodes are Docker Compose services.
     """
 
     created: bool = False
@@ -21,6 +23,13 @@ class Kind:
     canary: bool = False
     sited: bool = False
     by_hand: bool = False
+    bound: bool = False
+    compose: bool = False
+
+    @property
+    def local(self) -> bool:
+        """Whether its nodes run on the machine of one state directory."""
+        return self.created or self.bound
 
 
 KINDS = {
@@ -28,8 +37,21 @@ KINDS = {
     "sim": Kind(created=True, nodes_max=1000, real=False),
     ADOPTED: Kind(canary=True, by_hand=True),
     SSH: Kind(canary=True, sited=True),
+    HERE: Kind(canary=True, bound=True),
+    COMPOSE: Kind(canary=True, bound=True, compose=True),
+    COMPOSE_SSH: Kind(canary=True, sited=True, compose=True),
 }
 CREATED_KINDS = tuple(name for name, kind in KINDS.items() if kind.created)
+LOCAL_KINDS = tuple(name for name, kind in KINDS.items() if kind.local)
+
+
+def select_driver(access: Access) -> str:
+    """Return the driver of a cluster that is adopted with this access."""
+    if access.ssh is None:
+        return ADOPTED
+    if access.compose is not None:
+        return COMPOSE if access.ssh.machine else COMPOSE_SSH
+    return HERE if access.ssh.machine else SSH
 
 
 def kind_of(driver: str) -> Kind:

@@ -189,6 +189,10 @@ class Hosts(ABC):
         """
         return {}
 
+    async def preview(self, nodes: Collection[Node], image: Image) -> Mapping[str, HostReport]:
+        """Like `inspect` without a rehearsal, for an upgrade to this image. The hosts need not have it yet."""
+        return await self.inspect(nodes)
+
     async def inspect_start(self, nodes: Collection[Node]) -> Mapping[str, HostReport]:
         """Return only what decides whether each node can start again, by its name. Empty if nobody can ask.
 
@@ -243,6 +247,14 @@ class Driver(Hosts):
 
         `node_id`: the engine's id of the node, or empty if unknown. It is the proof if the node is already down.
         """
+        return
+
+    async def stop_dashboards(self) -> None:
+        """Stop Kibana or Dashboards, if the driver manages them. Call it before they become incompatible."""
+        return
+
+    async def finish_installation(self, *, key: str, timeout_s: float) -> None:
+        """Once all nodes run one version, update what they share: common files, and Kibana or Dashboards."""
         return
 
     @abstractmethod

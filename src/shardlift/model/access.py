@@ -11,12 +11,44 @@ class SshLogin:
     """The login on the hosts of one cluster. Keys come from the SSH configuration and the SSH agent, never from here.
 
     `user` None: the user that the SSH configuration names. `sudo_password` is secret, and only needed where sudo asks.
-    `units`: the systemd unit of each node, by the node's name.
+    `units`: the systemd unit of each node, by the node's name. `machine`: if set, commands run locally instead of over
+    SSH, and only on the machine with this ID.
     """
 
     user: str | None = None
     sudo_password: str | None = field(default=None, repr=False)
     units: Mapping[str, str] = field(default_factory=dict)
+    machine: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class ComposeNode:
+    """The service that runs a node. Paths are those inside its container. `user`: the engine's `uid:gid`."""
+
+    service: str
+    port: int
+    home: str
+    config: str
+    data_paths: tuple[str, ...]
+    user: str
+
+
+@dataclass(frozen=True, slots=True)
+class ComposeProject:
+    """A Docker Compose project. A request has only `directory` and `host`, and adoption finds the rest.
+
+    `host`: empty for this machine. `sudo`: Docker commands need it. `docker_id`: the ID of the Docker engine. `files`
+    and `env_files`: those with which the containers were created. `nodes`: by node name.
+    """
+
+    directory: str
+    host: str = ""
+    name: str = ""
+    sudo: bool = False
+    docker_id: str = ""
+    files: tuple[str, ...] = ()
+    env_files: tuple[str, ...] = ()
+    nodes: Mapping[str, ComposeNode] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +63,8 @@ class Access:
     matters. `unverified` accepts any certificate. `pinned_pem` has the pinned certificate, once it is known.
 
     `ssh`: the login on the cluster's hosts, or None if Shardlift may not work there. `cluster_uuid`: the engine's own
-    id of the cluster, once it is known. `spare_hosts`: the zone of each host to which nodes may move.
+    id of the cluster, once it is known. `spare_hosts`: the zone of each host to which nodes may move. `node_ids`: the
+    engine's ID of each node, by name. `compose`: the project whose services are the hosts in `urls`.
     """
 
     urls: tuple[str, ...]
@@ -44,3 +77,5 @@ class Access:
     ssh: SshLogin | None = None
     cluster_uuid: str | None = None
     spare_hosts: Mapping[str, str] = field(default_factory=dict)
+    node_ids: Mapping[str, str] = field(default_factory=dict)
+    compose: ComposeProject | None = None

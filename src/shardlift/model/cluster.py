@@ -56,6 +56,9 @@ ADOPTED = "adopted"
 SSH = "ssh"
 """The driver of clusters that somebody else has created, and whose hosts Shardlift reaches over SSH."""
 
+HERE, COMPOSE, COMPOSE_SSH = "here", "compose", "compose-ssh"
+"""The drivers of adopted systemd units on this machine, and of Compose projects on this machine and over SSH."""
+
 
 @dataclass(frozen=True, slots=True)
 class Node:

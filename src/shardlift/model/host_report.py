@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from shardlift.model.finding import Finding
 from shardlift.model.observation import PluginSeen
 
 
 @dataclass(frozen=True, slots=True)
 class Installed:
-    """What the package manager says of a unit's engine. `kind`: deb, rpm or archive.
+    """What the package manager says of a unit's engine. `kind`: deb, rpm, archive or compose.
 
     `state` is dpkg's word. Everything but `installed` needs a repair, which `install` does.
     """
@@ -81,6 +82,8 @@ class HostReport:
     `linked`: settings files that are symbolic links. `package_lock`: the process that has locked the package database.
     `cannot_empty`: cause and remedy if the agent would refuse to empty the node.
 
+    Only a Compose service has `findings`, `diffs` (what an upgrade changes in files) and `publishes_port`.
+
     A report for a restart has only what a start meets. `transport_certificates`: the files with which the node proves
     itself to others. `scripted`: an operator's script runs before the start, and may repair anything. `unasked`: why
     the host has not answered; then all other values are empty.
@@ -118,3 +121,6 @@ class HostReport:
     linked: tuple[str, ...] = ()
     package_lock: str = ""
     cannot_empty: tuple[str, str] | None = None
+    findings: tuple[Finding, ...] = ()
+    diffs: tuple[str, ...] = ()
+    publishes_port: bool = False

@@ -5,6 +5,7 @@ Rules and planner see nothing else. None always means "unknown", and never count
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -16,6 +17,7 @@ from shardlift.model.readiness import Readiness
 from shardlift.model.snapshot import RepositorySeen
 
 _LEASE_SHARE = 0.05
+_CONTAINER_ID = re.compile(r"[0-9a-f]{12}")
 # Elasticsearch #69334, OpenSearch #21217.
 _FIRST_EXEMPTING = {EngineKind.ELASTICSEARCH: Version(7, 13, 0), EngineKind.OPENSEARCH: Version(3, 7, 0)}
 
@@ -80,7 +82,7 @@ class NodeSeen:
     queries and indexing operations done on its copies and the time they took, and requests refused by its search and
     write queues. `installed_as`: `deb`, `rpm`, `docker`, `tar` and so on, empty if unknown. `unfinished`: whether its
     release is a candidate, such as 9.0.0-rc1. `home`: the folder of its engine. `flavor`: `oss` for an Elasticsearch
-    without X-Pack.
+    without X-Pack. `reported_name`: the node's own name, if it differs from the one that Shardlift has stored.
     """
 
     name: str
@@ -110,6 +112,21 @@ class NodeSeen:
     write_total: int | None = None
     write_time_ms: int | None = None
     rejected_total: int | None = None
+    reported_name: str = ""
+
+    @property
+    def named_by_container(self) -> bool:
+        """Whether its name is a container ID, and so changes whenever the container is recreated."""
+        return _CONTAINER_ID.fullmatch(self.reported_name or self.name) is not None
+
+    @property
+    def from_package(self) -> bool:
+        return self.installed_as in {"deb", "rpm"}
+
+    @property
+    def may_be_container(self) -> bool:
+        """Whether it is worth asking. OpenSearch's images look like an archive in /usr/share/opensearch."""
+        return self.named_by_container or (not self.from_package and self.home == f"/usr/share/{self.engine}")
 
     @property
     def release(self) -> tuple[bool, Version]:

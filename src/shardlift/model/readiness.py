@@ -54,6 +54,15 @@ class HostSeen:
 
 
 @dataclass(frozen=True, slots=True)
+class DataMount:
+    """A data path, and the mount point and type of its file system, as the node reports them."""
+
+    path: str
+    mount_point: str
+    file_system: str
+
+
+@dataclass(frozen=True, slots=True)
 class Readiness:
     """What the rules need to know to say whether a cluster is ready for a newer release.
 
@@ -62,7 +71,8 @@ class Readiness:
     have called the node that answered, such as `Filebeat/7.17.0`. `served`: until when the certificate at each URL is
     valid; it may be that of a proxy. `open_searches`: the contexts of scrolls and points in time on each node that has
     any, one for each shard. `date_formats`: those in each template, only on Elasticsearch 6. `nested_documents`: only
-    known before OpenSearch 2.12.
+    known before OpenSearch 2.12. `containers`: the nodes that run in one. `data_mounts`: by node name; only read if
+    there are containers. `endpoints`: the number of URLs through which Shardlift reaches the cluster.
     """
 
     templates: tuple[TemplateSeen, ...] = ()
@@ -76,3 +86,6 @@ class Readiness:
     open_searches: Mapping[str, int] = field(default_factory=dict)
     date_formats: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     nested_documents: bool = False
+    containers: frozenset[str] = frozenset()
+    data_mounts: Mapping[str, tuple[DataMount, ...]] = field(default_factory=dict)
+    endpoints: int | None = None

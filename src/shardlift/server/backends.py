@@ -53,9 +53,9 @@ class Backends(Backend):
 
     def _of_cluster(self, cluster: Cluster) -> Backend:
         """Raises DriverError for a cluster whose nodes run on another machine."""
-        if cluster.site and kind_of(cluster.driver).created and cluster.site != home_id(self._given.home):
+        if cluster.site and kind_of(cluster.driver).local and cluster.site != home_id(self._given.home):
             raise DriverError(
-                f"the nodes of cluster {cluster.name} run on another machine, which created it",
+                f"the nodes of cluster {cluster.name} run on another machine",
                 remedy="ask the Shardlift server of that machine",
             )
         return self._of(cluster.driver)

@@ -10,6 +10,8 @@ from shardlift.config.settings import Settings
 from shardlift.engine.rest import RestEngine, open_adopted, open_engine
 from shardlift.errors import DriverError
 from shardlift.execution.backend import Backend
+from shardlift.hosts.compose.connection import ComposeConnection
+from shardlift.hosts.compose.keeper import ComposeKeeper
 from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.local.driver import LocalDriver
 from shardlift.hosts.protocol import Hosts
@@ -18,10 +20,11 @@ from shardlift.hosts.ssh.agents import HostAgents
 from shardlift.hosts.ssh.driver import RemoteHosts
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
-from shardlift.model import Cluster, Image, NewHost
+from shardlift.model import Access, Cluster, Image, NewHost
 from shardlift.releases.plain import host_release
 from shardlift.store.encryption import Encryption
 from shardlift.store.hooks import access_of, seal_access
+from shardlift.system.machine import read_machine_id
 
 
 class RealBackend(Backend):
@@ -31,15 +34,18 @@ class RealBackend(Backend):
         self.catalogue: Catalogue = catalogue
         self._encryption = Encryption(settings.master_key_path)
         self._settings = settings
+        self._machine = read_machine_id()
         self._images = ImageStore(settings.images_path)
         self.local = LocalDriver(settings, self._images)
-        self._reached: dict[tuple[str | None, str | None], HostAgents] = {}
+        self._reached: dict[tuple[str | None, str | None, str], HostAgents] = {}
+        self._projects: dict[tuple[str | None, str | None, str], ComposeConnection] = {}
 
     def engine(self, cluster: Cluster) -> RestEngine:
-        created = kind_of(cluster.driver).created
-        return (
-            open_engine(cluster.nodes) if created else open_adopted(cluster.nodes, access_of(self._encryption, cluster))
-        )
+        if kind_of(cluster.driver).created:
+            return open_engine(cluster.nodes)
+        access = self._open_access(cluster)
+        relay = None if access.compose is None else self._open_project(access).services.docker.connect
+        return open_adopted(cluster.nodes, access, relay)
 
     def hosts(self, cluster: Cluster) -> Hosts:
         """Raises DriverError if this server is not in the network of the hosts."""
@@ -51,19 +57,40 @@ class RealBackend(Backend):
                 f"{self._settings.site!r}",
                 remedy=f"run the command on a server whose SHARDLIFT_SITE is {cluster.site!r}",
             )
-        access = access_of(self._encryption, cluster)
+        access = self._open_access(cluster)
         login = access.ssh
         if login is None:
             return RestOnlyHosts(lambda: self.engine(cluster))
-        key = login.user, login.sudo_password
+        if access.compose is not None:
+            return ComposeKeeper(self._open_project(access).services, cluster.nodes, self.catalogue)
+        key = login.user, login.sudo_password, login.machine
         if key not in self._reached:  # clusters with the same login share the connections
             self._reached[key] = HostAgents(login, self._settings)
         return RemoteHosts(
             cluster.nodes, login.units, self._reached[key].agent, self.catalogue, self._images, access=access
         )
 
+    def _open_access(self, cluster: Cluster) -> Access:
+        """Raises DriverError for a cluster of a different machine, such as in a copy of its state directory."""
+        access = access_of(self._encryption, cluster)
+        if access.ssh is not None and access.ssh.machine not in {"", self._machine}:
+            raise DriverError(
+                f"cluster {cluster.name} was adopted locally on a different machine",
+                remedy="run Shardlift on that machine, or adopt the cluster again with --ssh",
+            )
+        return access
+
+    def _open_project(self, access: Access) -> ComposeConnection:
+        assert access.ssh is not None and access.compose is not None, "it is a Compose project"  # noqa: PT018
+        key = access.ssh.user, access.ssh.sudo_password, repr(access.compose)
+        if key not in self._projects:
+            self._projects[key] = ComposeConnection(access.ssh, access.compose, self._settings)
+        return self._projects[key]
+
     def relocated(self, cluster: Cluster, name: str, address: str, host: NewHost | None) -> Cluster:
         """The login has the URL of each node, too. The host that the node takes is no spare host any more."""
+        if kind_of(cluster.driver).compose:  # its addresses are the names of its services
+            return cluster
         access, old = access_of(self._encryption, cluster), cluster.node(name)
         shown = f"[{address}]" if ":" in address else address
         url = f"{old.url.partition('://')[0]}://{shown}:{old.http_port}"
@@ -76,8 +103,9 @@ class RealBackend(Backend):
         return replace(moved, nodes=nodes, access=sealed)
 
     async def close(self) -> None:
-        reached, self._reached = self._reached, {}
-        for hosts in reached.values():
+        reached: list[HostAgents | ComposeConnection] = [*self._reached.values(), *self._projects.values()]
+        self._reached, self._projects = {}, {}
+        for hosts in reached:
             await hosts.close()
 
     def driver(self, name: str) -> LocalDriver:

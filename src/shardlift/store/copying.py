@@ -13,7 +13,7 @@ from typing import Any
 
 from sqlalchemy import Connection, Row, String, Table, collate, delete, func, insert, select, text, update
 
-from shardlift.hosts.kinds import CREATED_KINDS
+from shardlift.hosts.kinds import LOCAL_KINDS
 from shardlift.model import TaskStatus, Wait, WaitKind
 from shardlift.model.job import JobStatus
 from shardlift.store import schema
@@ -104,7 +104,7 @@ def hand_over(connection: Connection, *, homes: Collection[str], home: str, site
     `homes`: the sites that these clusters had, and `home`: the one that they get. `site`: that of adopted clusters that
     have none.
     """
-    adopted = cluster.c.driver.not_in(CREATED_KINDS)
+    adopted = cluster.c.driver.not_in(LOCAL_KINDS)
     connection.execute(update(cluster).values(lease_owner=None, lease_until=0))
     connection.execute(update(cluster).where(~adopted, cluster.c.site.in_(homes)).values(site=home))
     connection.execute(update(cluster).where(adopted, cluster.c.site == "").values(site=site))

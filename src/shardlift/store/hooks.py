@@ -12,6 +12,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from shardlift.errors import BusyError, EngineError, NotFoundError
 from shardlift.model import Access, Cluster, TrafficHook
+from shardlift.model.containers import advise_adoption
 from shardlift.store.codec import from_json, to_json
 from shardlift.store.database import Database
 from shardlift.store.encryption import Encryption, key_ids
@@ -88,7 +89,7 @@ def access_row(cluster_id: str) -> str:
 def access_of(encryption: Encryption, found: Cluster) -> Access:
     """Return the login of an adopted cluster."""
     if found.access is None:
-        again = command("shardlift cluster adopt {} URL", found.name)
+        again = advise_adoption(found)
         raise EngineError(f"Shardlift has no login for {found.name}", remedy=f"run `{again}`")
     return from_json(Access, encryption.open(found.access, access_row(found.id)))
 

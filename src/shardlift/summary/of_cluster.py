@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, ClusterStatus, EngineKind, Health, Image, TaskKind, Version, WaitKind
+from shardlift.model.containers import advise_adoption
 from shardlift.model.downtime import left_down
 from shardlift.service.clusters.repairs import left_half_done
 from shardlift.summary.data import Action, ActionKind, Fact, State, Step, Summary
@@ -176,6 +177,9 @@ def _repairs(standing: Standing) -> Iterator[Step]:
         return
     if kind_of(cluster.driver).created:
         yield Step("See whether the engines run", command=command("shardlift cluster show {}", cluster.name))
+    elif kind_of(cluster.driver).compose:
+        look = command("docker compose logs --tail 100")
+        yield Step("In the directory of the project, see why the engine has ended", command=look)
     else:
         where = some(nodes) if standing.down else "a host"
         look = command("sudo journalctl --unit {} --since '1 hour ago'", standing.unit) if standing.unit else _LOOK
@@ -192,7 +196,7 @@ def _repairs(standing: Standing) -> Iterator[Step]:
         )
         yield Step("Remove the cause, then start the engine", actions=actions)
     if standing.down and not kind_of(cluster.driver).created and cluster.busy_with is None:
-        how = command("shardlift cluster adopt {} URL", cluster.name)
+        how = advise_adoption(cluster)
         adopt = Action(ActionKind.ADOPT_AGAIN, "Add it again", how, cluster_id=cluster.id)
         yield Step("Has it left for good?", "Then add the cluster again, with the same name.", actions=(adopt,))
 

@@ -24,8 +24,9 @@ from shardlift.cli.options.login import (
     TokenFile,
     User,
     access_of,
-    ssh_login,
+    host_access,
 )
+from shardlift.errors import UsageError
 from shardlift.text.printed import command
 from shardlift.text.readable import counted
 
@@ -33,8 +34,15 @@ from shardlift.text.readable import counted
 def adopt(
     context: typer.Context,
     name: Annotated[str, typer.Argument(help="Name that Shardlift gives the cluster.")],
-    url: Annotated[str, typer.Argument(help="URL of its REST API; several with commas between them.")],
+    url: Annotated[
+        str | None, typer.Argument(help="URL of its REST API; several with commas between them. Not with --compose.")
+    ] = None,
     *,
+    compose: Annotated[
+        str | None,
+        typer.Option(metavar="DIRECTORY", help="Directory of the Docker Compose project that runs the nodes."),
+    ] = None,
+    here: Annotated[bool, typer.Option("--here", help="Work on the nodes of this machine, through sudo.")] = False,
     user: User = None,
     password_file: PasswordFile = None,
     api_key_file: ApiKeyFile = None,
@@ -53,11 +61,14 @@ def adopt(
     as_json: AsJson = False,
 ) -> None:
     """Let Shardlift know an existing cluster. Changes nothing there. Repeat it after nodes have come or gone."""
+    if not url and compose is None:
+        raise UsageError("the URL is missing", field="URL", remedy="give the cluster's URL, or --compose DIRECTORY")
+    hosts = host_access(ssh, sudo_password_file, here=here, compose=compose)
     access = access_of(
-        url, user=user, password_file=password_file, api_key_file=api_key_file, token_file=token_file,
+        url or "", user=user, password_file=password_file, api_key_file=api_key_file, token_file=token_file,
         client_cert=client_cert, ca=ca, fingerprint=fingerprint, insecure=insecure,
     )  # fmt: skip
-    body = access | {"name": name, "ssh": ssh_login(ssh, sudo_password_file)}
+    body = access | {"name": name} | hosts
     # An older server refuses a field that it does not know.
     found = client_of(context).post("adoptions", body=body | ({"replace": True} if replace else {}), project=project)
     if as_json:
@@ -67,8 +78,10 @@ def adopt(
     nodes = counted(len(cluster["nodes"]), "node")
     sheet = Sheet(stdout())
     sheet.headline("ok", f"Shardlift knows {name} now: {nodes} with {release_of(cluster)}. Nothing was changed there.")
-    if not ssh:
-        sheet.text("Without --ssh, you do the work on the hosts: upgrade it with --by-hand.", indent=2)
+    if hosts["ssh"] is None:
+        sheet.text(
+            "Without --ssh, --here or --compose, you do the work on the hosts: upgrade it with --by-hand.", indent=2
+        )
     check = command("shardlift check {}", name if project is None else cluster["cluster_id"])
     sheet.text("See whether it can be upgraded:").command(check).print()
     reached = found.get("reached", len(cluster["nodes"]) - len(found["silent"]))  # an older server does not say it
@@ -84,7 +97,11 @@ def adopt(
 def inspect(
     context: typer.Context,
     cluster: Annotated[
-        str, typer.Argument(help="Name or id of a cluster that you adopted with --ssh.", autocompletion=cluster_names)
+        str,
+        typer.Argument(
+            help="Name or id of a cluster that you adopted with --ssh, --here or --compose.",
+            autocompletion=cluster_names,
+        ),
     ],
     *,
     as_json: AsJson = False,
@@ -95,6 +112,9 @@ def inspect(
         print_json(hosts)
         return
     for name, host in hosts.items():
+        if host["kind"] == "compose":
+            print_fields({"node": name, "engine": f"{host['package']} {host['version']} in {host['home']} (compose)"})
+            continue
         free = ", ".join(f"{size / 2**30:.1f} GiB on {path}" for path, size in host["free"].items())
         held = ", held" if host["held"] else ""
         offered = "; ".join(filter(None, (", ".join(host["offered"]), host["source_problem"])))

@@ -35,6 +35,9 @@ _HOSTS = {
     "local": "this machine",
     "sim": "simulated",
     "ssh": "Shardlift works on them over SSH",
+    "here": "this machine, through sudo",
+    "compose": "Docker Compose on this machine",
+    "compose-ssh": "Docker Compose over SSH",
     "adopted": "you or your program work on them",
 }
 

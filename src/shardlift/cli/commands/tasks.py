@@ -212,7 +212,7 @@ def rollback(
     *,
     yes: Annotated[bool, typer.Option("--yes", help="Accept the loss without a question.")] = False,
     rehearse: Annotated[
-        bool, typer.Option("--rehearse/--no-rehearse", help="Test the old release in a sandbox first (over SSH).")
+        bool, typer.Option("--rehearse/--no-rehearse", help="Test the old release in a sandbox first.")
     ] = True,
     watch: Watch = False,
     _: Verbose = False,

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import re
+import shlex
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
+from urllib.parse import urlsplit
 
 import typer
 
@@ -46,6 +50,7 @@ from shardlift.planning.downtime_request import require_fitting
 from shardlift.text.printed import command, named
 from shardlift.text.readable import release_name
 
+Options = Mapping[str, object]
 ClusterOrUrl = Annotated[
     str, typer.Argument(help="Name or id of the cluster, or the URL of any existing one.", autocompletion=cluster_names)
 ]
@@ -73,7 +78,7 @@ Rehearse = Annotated[
     bool | None,
     typer.Option(
         "--rehearse/--no-rehearse",
-        help="Over SSH: first start a copy of each node with the target. By default, `upgrade` does this.",
+        help="First start a copy of each node with the target, on its host. By default, `upgrade` does this.",
     ),
 ]
 LoadCheck = Annotated[bool, typer.Option("--load-check", help="Refuse the upgrade while the nodes are under load.")]
@@ -137,7 +142,10 @@ def check(
             client_cert=client_cert, ca=ca, fingerprint=fingerprint, insecure=insecure,
         )  # fmt: skip
         asked = access | body | {"strategy": strategy or Strategy.AUTO} | ({"downtime": True} if downtime else {})
-        raise typer.Exit(_check_url(client, asked, report, as_json=as_json))
+        login: dict[str, object] = {"--user": user, "--password-file": password_file, "--api-key-file": api_key_file}
+        login |= {"--token-file": token_file, "--client-cert": client_cert}
+        trust = {"--ca": ca, "--fingerprint": fingerprint, "--insecure": "" if insecure else None}
+        raise typer.Exit(_check_url(client, asked, report, (login, trust), as_json=as_json))
     policy = policy_body(canary=canary, gate=gate, window=window, by_hand=False, host_command=None, downtime=downtime)
     body |= {"via": via or [], "load_check": load_check, "rehearse": rehearse, "policy": policy}
     body |= {"snapshot": snapshot}
@@ -174,15 +182,33 @@ def _print_check(client: Client, ref: str, body: Document, found: Document, path
     sheet.print()
 
 
-def _check_url(client: Client, body: Document, file: Path | None, *, as_json: bool) -> int:
+def _check_url(
+    client: Client, body: Document, file: Path | None, options: tuple[Options, Options], *, as_json: bool
+) -> int:
     found = client.post("checks", body=body)
     if as_json:
         print_json(found)
     else:
-        check_sheet(found, found["cluster"]).print()
+        sheet = check_sheet(found, found["cluster"])
+        if found.get("adopt_with"):
+            _suggest_adoption(sheet, found, body["urls"][0], *options)
+        sheet.print()
     if file is not None:
         write_report(found, file)
     return 0 if found["ok"] else RefusedError.exit_code
+
+
+def _suggest_adoption(sheet: Sheet, found: Document, url: str, login: Options, trust: Options) -> None:
+    """Add the command that adopts containers or local nodes, with the same credentials."""
+    name = re.sub(r"^[^A-Za-z]+|[^A-Za-z0-9._-]", "", found["cluster"])[:32] or "cluster"
+    words: list[object] = [url, "--here"]
+    lead, options = "The nodes run on this machine.", {**login, **trust}
+    if found["adopt_with"] == "compose":
+        lead, options = "The nodes run in containers.", {**login}
+        words = ["--compose", "DIRECTORY", *([] if found["is_local"] else ["--ssh", f"USER@{urlsplit(url).hostname}"])]
+    words += [word for option, value in options.items() if value is not None for word in (option, value) if word]
+    sheet.blank().text(f"{lead} To get a rehearsal and a rollback, adopt the cluster:")
+    sheet.command(command("shardlift cluster adopt {}", name) + "".join(f" {shlex.quote(str(word))}" for word in words))
 
 
 def _no_target(client: Client, ref: str) -> UsageError:

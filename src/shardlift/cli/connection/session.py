@@ -26,7 +26,7 @@ if TYPE_CHECKING:  # at run time they are imported where they are needed: most c
 
 HERE = (
     "no server runs on this home, so this command does the work itself."
-    " If you close the terminal, the work stops, even while a node is down"
+    " If the terminal closes, it continues in the background until the task ends or needs an operator"
 )
 _USUAL_VARIABLES = {"SHARDLIFT_HOME", "SHARDLIFT_URL", "SHARDLIFT_TOKEN", "SHARDLIFT_CLUSTER_PASSWORD"}
 

@@ -1,4 +1,4 @@
-"""Ctrl-C while a command follows a task. If the command does the work itself, it first brings stopped nodes back."""
+"""Ctrl-C or a closed terminal while a command runs a task itself. Neither leaves a node stopped."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.connection.session import Session
 from shardlift.cli.display.following import Followed
+from shardlift.cli.display.hangup import Hangup
 from shardlift.cli.display.output import say
 from shardlift.cli.display.screen import Screen, can_redraw
 from shardlift.cli.display.task_log import TaskLog
@@ -19,18 +20,41 @@ from shardlift.model.wait import FOR_PEOPLE
 from shardlift.summary.phase import Absence
 from shardlift.text.readable import some
 
+_UNATTENDED_POLL_S = 0.5
+
 
 @contextmanager
 def working(session: Session, cluster_id: str, *, path: bool = False) -> Iterator[None]:
-    """Run the cluster's tasks while no server does. A second Ctrl-C ends this at once."""
-    with session.working(cluster_id, [JobKind.UPGRADE] if path else []):
+    """Run the cluster's tasks while no server does. A second Ctrl-C ends this at once.
+
+    If the terminal closes, the task continues until it ends or needs an operator. Then this raises KeyboardInterrupt.
+    """
+    with Hangup() as hangup, session.working(cluster_id, [JobKind.UPGRADE] if path else []):
         try:
-            yield
-        except KeyboardInterrupt:
-            if not session.served():
-                with suppress(ShardliftError):  # `what_is_left` names the nodes
-                    _bring_back(session, cluster_id)
-            raise
+            try:
+                yield
+            except KeyboardInterrupt:
+                if not session.served() and not hangup.happened:
+                    with suppress(ShardliftError):  # `what_is_left` names the nodes
+                        _bring_back(session, cluster_id)
+                raise
+        except (KeyboardInterrupt, OSError, SystemExit) as error:
+            if not hangup.explains(error):
+                raise
+            _continue_unattended(session, cluster_id)
+        else:
+            return
+    raise KeyboardInterrupt
+
+
+def _continue_unattended(session: Session, cluster_id: str) -> None:
+    client = session.client()
+    while not session.served() and any(map(_makes_progress, _newest(client, cluster_id))):
+        client.sleep(_UNATTENDED_POLL_S)
+
+
+def _makes_progress(task: Document) -> bool:
+    return task["status"] == TaskStatus.RUNNING and not (task["waits"] and task["waits"]["kind"] in FOR_PEOPLE)
 
 
 def what_is_left(session: Session, cluster_id: str | None, command: str, end: str) -> str:
@@ -73,7 +97,7 @@ def _newest(client: Client, cluster_id: str) -> list[Document]:
 
 def _away(task: Document) -> list[str]:
     """Return the nodes that the task has stopped, and will bring back without a person."""
-    if task["status"] != TaskStatus.RUNNING or (task["waits"] and task["waits"]["kind"] in FOR_PEOPLE):
+    if not _makes_progress(task):
         return []
     if task.get("automatic"):
         return _of_failed_upgrade(task)

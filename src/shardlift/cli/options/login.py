@@ -26,7 +26,7 @@ Ca = Annotated[Path | None, typer.Option(help="PEM file of the authority that si
 Fingerprint = Annotated[str | None, typer.Option(help="SHA-256 of the one certificate to trust, instead of --ca.")]
 Ssh = Annotated[
     str | None,
-    typer.Option(metavar="USER@", help="Let Shardlift work on the cluster's hosts over SSH, as this user."),
+    typer.Option(metavar="USER@", help="Work on the hosts over SSH, as this user. With --compose: USER@HOST."),
 ]
 SudoPasswordFile = Annotated[
     str | None, typer.Option(help="File with the password that sudo wants on the hosts; - for standard input.")
@@ -60,7 +60,7 @@ def access_of(
     if len(given) > 1:
         raise UsageError(f"{given[0]} and {given[1]} are different logins", field=given[1], remedy="give one of them")
     return {
-        "urls": urls.split(","),
+        "urls": urls.split(",") if urls else [],
         "authorization": _authorization(user, password_file, api_key_file, token_file),
         "client_pem": None if client_cert is None else _pem(client_cert, "--client-cert"),
         "ca_pem": None if ca is None else _pem(ca, "--ca"),
@@ -90,6 +90,24 @@ def ssh_login(ssh: str | None, sudo_password_file: str | None) -> Document | Non
         )
     password = _secret(sudo_password_file, "--sudo-password-file", "SHARDLIFT_SUDO_PASSWORD")
     return {"user": ssh[:-1] or None, "sudo_password": password}
+
+
+def host_access(ssh: str | None, sudo_password_file: str | None, *, here: bool, compose: str | None) -> Document:
+    """Return the fields of an adoption that lead to the hosts. An older server would refuse empty new fields."""
+    if here and ssh is not None:
+        raise UsageError("--here and --ssh exclude each other", field="--here", remedy="give one of them")
+    if compose is None:
+        return {"ssh": ssh_login("@" if here else ssh, sudo_password_file)} | ({"here": True} if here else {})
+    if ssh is None:
+        directory = os.path.abspath(os.path.expanduser(compose))  # noqa: PTH100, PTH111 - keeps links, and never raises
+        return {"ssh": ssh_login("@", sudo_password_file), "compose": {"directory": directory}}
+    user, _, host = ssh.rpartition("@")
+    login = ssh_login(f"{user}@", sudo_password_file)
+    if not host:
+        raise UsageError(
+            "with --compose, --ssh needs the Docker host", field="--ssh", value=ssh, remedy=f"give `--ssh {ssh}HOST`"
+        )
+    return {"ssh": login, "compose": {"directory": compose, "host": host.strip("[]")}}
 
 
 def _refuse_password(user: str | None, option: str, instead: str) -> None:

@@ -38,6 +38,9 @@ class ByDriver:
     async def stop(self, ctx: StepContext) -> Outcome:
         await confirm_data_paths(ctx)
         await _leave_note(ctx)
+        if not ctx.restarts and (ctx.policy.downtime or ctx.image.version.major != ctx.cluster.version.major):
+            ctx.check_lease()
+            await ctx.driver.stop_dashboards()
         await ctx.report({"waiting_for": "the engine process to end", STOPPING: True})
         ctx.check_lease()
         stopped = await ctx.driver.stop(ctx.node, timeout_s=ctx.settings.stop_timeout_s)
@@ -158,6 +161,8 @@ class ByDriver:
     async def finish(self, ctx: StepContext) -> None:
         await confirm_data_paths(ctx)  # an outdated agent may have moved foreign files aside, and cannot return them
         await ctx.driver.discard(ctx.node, key=ctx.task_id)
+        ctx.check_lease()
+        await ctx.driver.finish_installation(key=ctx.task_id, timeout_s=ctx.settings.boot_timeout_s)
 
 
 async def confirm_data_paths(ctx: StepContext) -> None:

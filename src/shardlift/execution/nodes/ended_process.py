@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from shardlift.execution.context import StepContext, StepFailedError
-from shardlift.execution.nodes.log_cause import cause_in, refused_option
 from shardlift.model import Node
+from shardlift.text.log_cause import cause_in, refused_option
 
 
 async def engine_ended(ctx: StepContext, node: Node, what: str, *, remedy: str, **evidence: object) -> StepFailedError:

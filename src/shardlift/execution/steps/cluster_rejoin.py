@@ -36,7 +36,7 @@ from shardlift.model import (
 from shardlift.model.task import APPROVED_AT
 from shardlift.model.wait import CAN_RETURN
 from shardlift.planning.rules.unassigned import unexplained_unassigned
-from shardlift.text.printed import command
+from shardlift.text.printed import command, named
 
 _LONG_POLL_S = 2.0
 # How long another node may be missing before the sub-step fails. The engines themselves drop a node after three failed
@@ -163,6 +163,11 @@ async def require_as_planned(ctx: StepContext, seen: NodeSeen) -> None:
             f"`{command('shardlift upgrade {} --to {}', ctx.cluster.name, f'{seen.engine}:{seen.version}')}`"
             if ctx.restarts
             else "see which engine its folder links to, then retry",
+        )
+    if ctx.plan.canary and seen.reported_name:
+        raise StepFailedError(
+            f"the canary rejoined as {named(seen.reported_name)}, so its allocation exclusion does not apply",
+            remedy=f"set node.name to {named(seen.name)}, restart the node, then retry",
         )
     # What others install need not be one of our images: then the version is all there is.
     installed = await ctx.hosts.current_image(ctx.node) if isinstance(ctx.hosts, Provisioner) else ctx.image.id

@@ -147,17 +147,22 @@ class NodeAgent(ABC):
             await asyncio.sleep(_PAUSE_S)
 
     def _checked(self, ended: Completed) -> bytes:
-        if ended.code == 0:
-            return ended.stdout
-        lines = ended.stderr.splitlines()
-        cause = next((line.removeprefix(CAUSE) for line in lines if line.startswith(CAUSE)), "")
-        remedy = next((line.removeprefix(_REMEDY) for line in lines if line.startswith(_REMEDY)), None)
-        if not cause:
-            cause = f"the host agent ended with {ended.code} and said: {ended.stderr.strip()[-300:] or 'nothing'}"
-            remedy = "retry; if it happens again, report these words"
-        else:
-            cause = with_tool_error(cause, lines)
-        raise DriverError(f"{self.host.name}: {cause}", remedy=remedy)
+        return require_success(self.host.name, ended)
+
+
+def require_success(host: str, ended: Completed) -> bytes:
+    """Return the output of a verb, or raise DriverError with the agent's cause and remedy."""
+    if ended.code == 0:
+        return ended.stdout
+    lines = ended.stderr.splitlines()
+    cause = next((line.removeprefix(CAUSE) for line in lines if line.startswith(CAUSE)), "")
+    remedy = next((line.removeprefix(_REMEDY) for line in lines if line.startswith(_REMEDY)), None)
+    if not cause:
+        cause = f"the host agent ended with {ended.code} and said: {ended.stderr.strip()[-300:] or 'nothing'}"
+        remedy = "retry; if it happens again, report these words"
+    else:
+        cause = with_tool_error(cause, lines)
+    raise DriverError(f"{host}: {cause}", remedy=remedy)
 
 
 def with_tool_error(cause: str, output: Sequence[str]) -> str:

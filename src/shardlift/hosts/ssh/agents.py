@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from shardlift.config.settings import Settings
+from shardlift.errors import DriverError
 from shardlift.hosts.agent.systemd import EngineFound, HostAgent
 from shardlift.hosts.at_once import on_each
 from shardlift.hosts.ssh.command_log import CommandLog
 from shardlift.hosts.ssh.commands import SshHosts
 from shardlift.model import SshLogin
+from shardlift.system.machine import is_local_address
 
 
 class HostAgents:
@@ -19,9 +21,15 @@ class HostAgents:
         self._log = CommandLog(settings.home)
         self._connections = SshHosts(login, config=settings.ssh_config, log=self._log)
         self._agents: dict[str, HostAgent] = {}
+        self._is_local = bool(login.machine)
 
     def agent(self, address: str) -> HostAgent:
         if address not in self._agents:
+            if self._is_local and not is_local_address(address):  # never act on this machine in place of another
+                raise DriverError(
+                    f"{address} is not an address of this machine, and --here works only on this machine",
+                    remedy="adopt the cluster with --ssh USER@",
+                )
             self._agents[address] = HostAgent(self._connections.host(address))
         return self._agents[address]
 

@@ -1,15 +1,17 @@
-"""Hosts over SSH: commands as the user that logs in, and as root by sudo."""
+"""Hosts over SSH, and this machine in the same role: commands as the user that logs in, and as root by sudo."""
 
 from __future__ import annotations
 
 import asyncio
 import re
 import shlex
+import socket
 import time
 from collections.abc import Callable, Coroutine, Sequence
 from typing import TYPE_CHECKING
 
 from shardlift.errors import DriverError, ShardliftError
+from shardlift.hosts.local.connections import LocalConnections
 from shardlift.hosts.protocol import Completed, HostUnreachableError
 from shardlift.model import SshLogin
 from shardlift.system.program import one_line
@@ -53,9 +55,11 @@ class SshHosts:
     def __init__(
         self, login: SshLogin, *, config: str = "", system: str = "/etc/ssh/ssh_config", log: Log | None = None
     ) -> None:
-        from shardlift.hosts.ssh.ssh_connection import Connections  # noqa: PLC0415 - slow to import, and rarely needed
+        self._connections: Connections | LocalConnections = LocalConnections()
+        if not login.machine:
+            from shardlift.hosts.ssh import ssh_connection  # noqa: PLC0415 - slow to import, and rarely needed
 
-        self._connections = Connections(login.user, config, system)
+            self._connections = ssh_connection.Connections(login.user, config, system)
         self._password = _SudoPassword(login.sudo_password)
         self._log = log
         self._hosts: dict[str, SshHost] = {}
@@ -108,18 +112,40 @@ class _SudoPassword:
 class SshHost:
     """One host over SSH. It implements `Host`."""
 
-    def __init__(self, name: str, connections: Connections, password: _SudoPassword, log: Log | None) -> None:
+    def __init__(
+        self, name: str, connections: Connections | LocalConnections, password: _SudoPassword, log: Log | None
+    ) -> None:
         self.name = name
         self._connections = connections
         self._password = password
         self._log = log
         self._free = asyncio.Semaphore(_AT_ONCE)
+        self._needs_password = False
 
     async def run(self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float) -> Completed:
         return await self._reported(argv, self._execute(argv, stdin), timeout_s)
 
     async def as_root(self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float) -> Completed:
         return await self._reported(argv, self._execute_as_root(argv, stdin), timeout_s)
+
+    async def open_stream(self, argv: Sequence[str], *, root: bool) -> socket.socket:
+        """Start the command, and return a non-blocking socket for its input and output.
+
+        With `root`, an earlier `as_root` must have shown whether sudo prompts for a password.
+        """
+        first = b""
+        if root and await self._connections.user(self.name) != "root":
+            first = f"{await self._password.checked(self)}\n".encode() if self._needs_password else b""
+            argv = (*_SUDO, *(("-k", "-S", "-p", "") if first else ("-n",)), "--", *argv)
+        ours, theirs = socket.socketpair()
+        try:
+            ours.sendall(first)
+            ours.setblocking(False)
+            await self._connections.attach(self.name, shlex.join(argv), theirs)
+        except BaseException:
+            ours.close()
+            raise
+        return ours
 
     async def sudo(self, *arguments: str, stdin: bytes = b"", password: str | None = None) -> Completed:
         """Run sudo. Raises DriverError if the host has none, or if its sudoers file forbids the command.
@@ -146,7 +172,7 @@ class SshHost:
             return await self._execute(argv, stdin)
         done = await self.sudo("--", *argv, stdin=stdin)
         if done.code == 1 and _NEEDS_PASSWORD.search(done.stderr):
-            password = await self._password.checked(self)
+            password, self._needs_password = await self._password.checked(self), True
             done = await self.sudo("--", *argv, stdin=stdin, password=password)
         return done
 

@@ -189,6 +189,8 @@ class RemoteHosts(Units, Machines):
         await self.agent(node).set_enabled(key, self.unit(node), enabled=enabled)
 
     async def reboot_problem(self, nodes: Collection[Node]) -> str | None:
+        if self._access is not None and self._access.ssh is not None and self._access.ssh.machine:
+            return "Shardlift itself runs on this machine"
         for node in nodes:
             if others := await self.agent(node).neighbours(self.unit(node)):
                 return f"other engines run on the host of {node.name}: {', '.join(others)}"

@@ -4,12 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
+from typing import Protocol
 
 from shardlift.hosts.agent.systemd import HostAgent
 from shardlift.model import Image, Rehearsal
 
 
-async def rehearsed(agent: HostAgent, unit: str, present: str, image: Image, files: Mapping[str, bytes]) -> Rehearsal:
+class Rehearser(Protocol):
+    async def rehearse(
+        self, unit: str, package: str, version: str, files: Mapping[str, bytes], *, metadata: bool = True
+    ) -> Rehearsal: ...
+
+
+async def rehearsed(agent: Rehearser, unit: str, present: str, image: Image, files: Mapping[str, bytes]) -> Rehearsal:
     """Start a copy of the node with the image, these files and the node's metadata. `present`: its version now.
 
     Each start has a fresh copy of the metadata. What fails without it blocks, whatever happens with it.

@@ -6,9 +6,12 @@ asyncssh takes about half a second to import, so only `commands.py` imports this
 from __future__ import annotations
 
 import asyncio
+import itertools
 import os
 import re
 import shlex
+import socket
+from collections import Counter
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -29,6 +32,7 @@ _STDERR_KEPT = _GREETING_MAX = 64 * 2**10
 # A login shell may print lines of its own first. The command's output begins after this line.
 _BEGIN = "shardlift-output:"
 _CONNECT_S = 15.0
+_STREAMS_PER_CONNECTION = 8  # sshd allows 10 sessions by default
 # A host that loses its power is noticed after 8 s.
 _ALIVE_EVERY_S, _ALIVE_MISSED_MAX = 2, 3
 
@@ -42,12 +46,16 @@ _KEY_TYPES = (
 
 @dataclass(frozen=True, slots=True)
 class Destination:
-    """Where a connection leads. `user` and `port` None: as the SSH configuration says. `jump`: the jump host before."""
+    """Where a connection leads. `user` and `port` None: as the SSH configuration says. `jump`: the jump host before.
+
+    `lane`: distinguishes several connections to one host. Commands use lane 0, and streams the others.
+    """
 
     host: str
     user: str | None = None
     port: int | None = None
     jump: Destination | None = None
+    lane: int = 0
 
 
 class Connections:
@@ -63,6 +71,8 @@ class Connections:
         self._system = system
         self._opened: dict[Destination, asyncio.Task[asyncssh.SSHClientConnection]] = {}
         self._closed = False
+        self._streams = Counter[Destination]()
+        self._copying: set[asyncio.Task[None]] = set()
 
     async def user(self, host: str) -> str:
         """Return the user that we log in as."""
@@ -100,9 +110,33 @@ class Connections:
             raise _lost(to, str(exchange.loss or "it did not report the end"))
         return exchange.completed(to, code)
 
+    async def attach(self, host: str, command: str, channel: socket.socket) -> None:
+        """Start the command with this socket as its standard input and output, and take ownership of the socket."""
+        lanes = (Destination(host, self._user, lane=lane) for lane in itertools.count(1))
+        to = next(one for one in lanes if self._streams[one] < _STREAMS_PER_CONNECTION)
+        reader, writer = await asyncio.open_connection(sock=channel)
+
+        def release(task: asyncio.Task[None] | None = None) -> None:
+            self._copying -= {task}
+            self._streams[to] -= 1
+            writer.close()
+
+        self._streams[to] += 1
+        try:
+            connection = await self._connection(to)
+        except BaseException:
+            release()
+            raise
+        copying = asyncio.create_task(_copy_streams(connection, command, reader, writer))
+        self._copying.add(copying)
+        copying.add_done_callback(release)
+
     async def close(self) -> None:
         """Close all connections. Commands that run end with HostUnreachableError."""
         self._closed = True
+        for copying in self._copying:
+            copying.cancel()
+        await asyncio.gather(*self._copying, return_exceptions=True)
         for task in self._opened.values():
             task.cancel()
         for opened in await asyncio.gather(*self._opened.values(), return_exceptions=True):
@@ -154,6 +188,18 @@ class Connections:
             system = tuple(for_asyncssh(file, folder) for file in _existing((self._system,)))
             return await _Setup.read(to, "", (*own, *system))
         return await _Setup.read(to, "", own)
+
+
+async def _copy_streams(
+    connection: asyncssh.SSHClientConnection, command: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
+    """Run the command between these streams until it exits. A failure only ends the output."""
+    with suppress(asyncssh.Error, OSError):
+        async with connection.create_process(
+            command, stdin=reader, stdout=writer, stderr=asyncssh.DEVNULL, encoding=None, request_pty=False, env=None,
+            send_env=None,
+        ) as process:  # fmt: skip
+            await process.wait_closed()
 
 
 class _Client(asyncssh.SSHClient):

@@ -21,7 +21,7 @@ from shardlift.planning.safety import (
     last_copies,
     shard_names,
 )
-from shardlift.text.printed import request
+from shardlift.text.printed import named, request
 from shardlift.text.readable import counted, some
 
 # The CSS contract: fewer data nodes than this cannot be upgraded through it (CSS.0074), because it empties each node.
@@ -75,10 +75,11 @@ def members_known(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def canary_name_clear(rule_input: RuleInput) -> Iterator[Finding]:
-    """No node that waits for the upgrade has a comma or a star in its name.
+    """No node that waits for the upgrade has a comma or a star in its name, or a name that changes.
 
     Shardlift excludes the canary by name, because its id may change, and the engine reads that setting as a list of
-    patterns. Rename the node, or use `--no-canary`.
+    patterns. A container without `node.name` or a host name gets a new name each time. Rename the node, or use
+    `--no-canary`.
     """
     without = "use --no-canary" if rule_input.kind is TaskKind.UPGRADING else "leave out --canary"
     for node in rule_input.to_stop if rule_input.canary else ():
@@ -88,6 +89,13 @@ def canary_name_clear(rule_input: RuleInput) -> Iterator[Finding]:
                 reason="the engine would take the name of this node for the names of others, so it cannot be a canary",
                 evidence="it has a comma or a star",
                 remedy=f"{without}, or give the node another node.name",
+            )
+        elif (member := rule_input.seen.node(node.name)) and (member.named_by_container or member.reported_name):
+            yield blocks(
+                node.name,
+                reason="the node has no stable name, so it cannot be excluded from allocation as a canary",
+                evidence=f"it reports the name {named(member.reported_name or member.name)}",
+                remedy=f"{without}; or set node.name, restart the node and adopt the cluster again",
             )
 
 

@@ -8,6 +8,7 @@ from datetime import timedelta
 
 from shardlift.model import ADOPTED, SSH, EngineKind, Finding, Observation, TaskKind, Version
 from shardlift.model.backups import own_repository
+from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE
 from shardlift.model.finding import FindingTag
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.text.printed import command, named, request
@@ -121,7 +122,7 @@ def _why_missing(seen: Observation, missing: list[str]) -> str:
 def _has_own_repository(rule_input: RuleInput) -> bool:
     """Return whether Shardlift itself can take a snapshot. A cluster without an id is one that it does not know."""
     cluster = rule_input.cluster
-    if not cluster.id or cluster.driver not in {ADOPTED, SSH}:
+    if not cluster.id or cluster.driver not in {ADOPTED, SSH, HERE, COMPOSE, COMPOSE_SSH}:
         own = own_repository(rule_input.seen.repositories, "")
         return bool(cluster.id) and not (own and own.unsafe)
     own = own_repository(rule_input.seen.repositories, cluster.snapshots.bucket)

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from shardlift.model import ALLOCATION_ENABLE, Finding, HostSeen, Severity, TaskKind
+from shardlift.model.containers import advise_adoption
 from shardlift.model.finding import FindingTag
 from shardlift.planning.advice.blocked_copies import RULE
 from shardlift.planning.estimates.downtime import downtime_words
@@ -14,7 +15,6 @@ from shardlift.planning.rules.leftovers import READ_ONLY
 from shardlift.planning.rules.rule_input import RuleInput, blocks, put_settings, warns
 from shardlift.planning.safety import can_roll
 from shardlift.releases.removed_settings import removed_in
-from shardlift.text.printed import command
 from shardlift.text.readable import counted, some
 
 _HARMLESS = {ALLOCATION_ENABLE: "all", **dict.fromkeys(READ_ONLY, "false")}
@@ -76,7 +76,7 @@ def all_nodes_stop(rule_input: RuleInput) -> Iterator[Finding]:
             remedy=f"read its log and start it; once {node.url} answers and GET _cat/nodes lists it, try again",
         )
     known = {node.name for node in cluster.nodes}
-    adopt = command("shardlift cluster adopt {} URL", cluster.name)
+    adopt = advise_adoption(cluster)
     for member in rule_input.seen.nodes:
         if member.name not in known:
             yield blocks(

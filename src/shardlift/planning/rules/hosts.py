@@ -214,7 +214,7 @@ def plugins_available(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
-    """Over SSH: each host can get the target and its plugins, and nothing there disturbs the upgrade.
+    """With access to the hosts: each one can get the target and its plugins, and nothing there disturbs the upgrade.
 
     It blocks for a missing package or plugin, several nodes in one folder, an unusable archive layout, and an expired
     certificate. It warns if the engine would not start after a reboot; if a timer, cron, needrestart, Puppet or
@@ -225,7 +225,7 @@ def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
     nodes = {node.name for node in rule_input.to_stop}
     yield from _engines_apart(rule_input)
     for name, host in rule_input.hosts.items():
-        if name in nodes:
+        if name in nodes and host.installed.kind != "compose":  # see `compose_project_ready`
             yield from _package_obtainable(name, host, rule_input.image)
             yield from _plugins_obtainable(name, host, rule_input.image)
             yield from host_quiet(name, host, rule_input)
@@ -239,7 +239,7 @@ def hosts_ready(rule_input: RuleInput) -> Iterator[Finding]:
 
 
 def target_starts(rule_input: RuleInput) -> Iterator[Finding]:
-    """Over SSH: a copy of each node has started with the target on its host, and with the node's metadata.
+    """With access to the hosts: a copy of each node has started there, with the target and the node's metadata.
 
     So a mapping or an index that the target refuses is found while all nodes run. It warns if a host cannot rehearse,
     or only without the metadata; if the start takes longer than the unit allows; and about each line of your

@@ -89,11 +89,13 @@ def bootstrap_over(rule_input: RuleInput) -> Iterator[Finding]:
         return  # Shardlift removes the line from its own nodes
     found = {host.node: key for host in ready.hosts for key in _BOOTSTRAP & host.settings.keys()}
     if found:
+        in_container = found.keys() & ready.containers
+        place = "the environment or settings file of each container" if in_container else "each settings file"
         yield warns(
             some(list(found)),
             reason="if such a node ever loses its data folder, it forms a new cluster of its own",
-            evidence=f"its configuration file still has {min(found.values())}",
-            remedy="remove this line on each host; it is only for the first start of a new cluster",
+            evidence=f"{min(found.values())} is still set",
+            remedy=f"remove the setting from {place}; it is only for the first start of a new cluster",
         )
 
 

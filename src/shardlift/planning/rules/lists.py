@@ -11,6 +11,7 @@ from shardlift.planning.rules import (
     availability,
     backups,
     cluster_state,
+    containers,
     disks,
     downtime,
     hosts,
@@ -67,6 +68,9 @@ PLAN_RULES: tuple[Rule, ...] = (
     hosts.hosts_ready,
     hosts.target_starts,
     next_start.node_can_start,
+    containers.compose_project_ready,
+    containers.data_outlives_container,
+    containers.cluster_stays_reachable,
     availability.nodes_present,
     order.unavailable_budget,
     availability.members_known,
@@ -113,6 +117,7 @@ HOST_RULES: tuple[Rule, ...] = (
     hosts.hosts_ready,
     hosts.target_starts,
     next_start.node_can_start,
+    containers.compose_project_ready,
 )
 
 # What only an upgrade asks: the others go to no other version, and their nodes come back with the same engine.
@@ -131,6 +136,7 @@ _UPGRADES_ONLY = frozenset(
 _ROLLING_ONLY = frozenset(
     {
         availability.nodes_present,
+        containers.cluster_stays_reachable,
         availability.members_known,
         availability.canary_name_clear,
         availability.data_nodes_minimum,
@@ -234,6 +240,9 @@ def rules_held(rule_input: RuleInput, findings: Iterable[Finding]) -> tuple[str,
     judges: dict[Rule, object] = {
         **dict.fromkeys((*_READINESS, readiness.certificates_valid), ready),
         **dict.fromkeys((hosts.hosts_ready, next_start.node_can_start), reports),
+        containers.data_outlives_container: ready and ready.data_mounts and not reports,
+        containers.cluster_stays_reachable: ready and ready.containers and rule_input.cluster.id,
+        containers.compose_project_ready: any(report.installed.kind == "compose" for report in reports),
         hosts.target_starts: any(report.rehearsal for report in reports),
         hosts.plugins_available: rule_input.image_plugins is not None,
         hosts.java_available: not rule_input.operated,

@@ -14,7 +14,7 @@ _CLOCK_S = 60
 
 
 def node_can_start(rule_input: RuleInput) -> Iterator[Finding]:
-    """Over SSH: each node that stops can start again on its host.
+    """With access to the hosts: each node that stops can start again.
 
     It blocks if the unit finds no password for the keystore, or if a reboot would remove a variable that only
     `systemctl set-environment` has. It warns of a password on tmpfs before a reboot. Before a restart or a replacement,

@@ -212,6 +212,7 @@ def own_java_fits(rule_input: RuleInput) -> Iterator[Finding]:
     if ready is None or not rule_input.operated:
         return
     started = {name for name, host in rule_input.hosts.items() if host.rehearsal and host.rehearsal.starts}
+    started |= ready.containers  # the image brings its own Java
     doubtful = (host for host in ready.hosts if _needs_other_java(host, target) and host.node not in started)
     nodes = [f"{host.node} (Java {host.java})" for host in doubtful]
     if nodes:
@@ -246,6 +247,7 @@ def jvm_options_fit(rule_input: RuleInput) -> Iterator[Finding]:
             host.node
             for host in ready.hosts
             if host.node in members
+            and host.node not in ready.containers
             and (old.collector is None or old.collector in host.collectors)
             and (members[host.node].release < first or _needs_other_java(host, target))
         ]

@@ -12,6 +12,7 @@ from pydantic import AliasPath, BaseModel, BeforeValidator, ConfigDict, Field, f
 
 from shardlift.access.rights import Right, serves
 from shardlift.model import Access, Image, Observation, SshLogin, Strategy
+from shardlift.model.access import ComposeProject
 from shardlift.model.values import addresses
 from shardlift.planning.paths.upgrade_path import next_release
 from shardlift.releases.plain import host_release
@@ -20,6 +21,7 @@ from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster, SignedIn, one_project
 from shardlift.server.native.schemas import CheckAnswer, ClusterDocument, Document, ImageRef
 from shardlift.server.native.summaries import with_verdict
+from shardlift.service.clusters.discovered import with_hosts
 from shardlift.service.clusters.existing import ExistingReport, check_existing, restart_under_way
 from shardlift.service.clusters.spare_hosts import SpareHosts
 from shardlift.service.service import Service
@@ -89,6 +91,10 @@ class ExistingAnswer(CheckAnswer):
     shards: int = Field(description="How many shard copies it has")
     duration_low_s: float | None = Field(description="Lower end of the estimated duration; null without a plan")
     duration_high_s: float | None = Field(description="Upper end")
+    adopt_with: str | None = Field(
+        default=None, description="`compose` for containers, `here` for nodes on the server's machine; otherwise null"
+    )
+    is_local: bool = Field(default=False, description="Whether the URL leads to the server's machine")
 
     @classmethod
     def about(cls, report: ExistingReport) -> ExistingAnswer:
@@ -107,6 +113,8 @@ class ExistingAnswer(CheckAnswer):
             shards=len(seen.shards),
             duration_low_s=report.low_s,
             duration_high_s=report.high_s,
+            adopt_with=report.adopt_with,
+            is_local=report.is_local,
         )
 
 
@@ -119,18 +127,35 @@ class SshBody(BaseModel):
     sudo_password: str | None = Field(default=None, description="Only for hosts where sudo wants one")
 
 
+class ComposeBody(BaseModel):
+    """A running Docker Compose project."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    directory: str = Field(min_length=1, max_length=4096, description="Directory of the Compose file")
+    host: str | None = Field(default=None, max_length=255, description="SSH host; null for the server's machine")
+
+
 class AdoptBody(AccessBody):
     """An existing cluster that Shardlift shall know. The login is stored, encrypted."""
 
     name: str = Field(description="1 to 32 letters, digits, - . or _, beginning with a letter")
     ssh: SshBody | None = Field(default=None, description="Login on the hosts; null if Shardlift may not work there")
+    urls: Annotated[list[str], BeforeValidator(addresses.cluster_urls)] = Field(
+        default=[], max_length=100, description="URLs of nodes or of a proxy; optional only with `compose`"
+    )
+    here: bool = Field(
+        default=False, description="The nodes run on the server's machine. Of `ssh`, only `sudo_password` is used"
+    )
+    compose: ComposeBody | None = Field(default=None, description="The project that runs the nodes")
     replace: bool = Field(
         default=False, description="If the name belongs to another cluster, forget that one with its tasks and settings"
     )
 
     def access(self) -> Access:
         login = None if self.ssh is None else SshLogin(self.ssh.user, self.ssh.sudo_password)
-        return replace(super().access(), ssh=login)
+        project = ComposeProject(self.compose.directory, self.compose.host or "") if self.compose else None
+        return with_hosts(super().access(), login, here=self.here, project=project)
 
 
 class PlaceDocument(Document):
@@ -154,7 +179,7 @@ class AdoptedAnswer(Document):
 class HostDocument(Document):
     """The host of one node: how the engine is installed there, and what an upgrade would meet."""
 
-    kind: str = Field(validation_alias=AliasPath("installed", "kind"), description="deb, rpm or archive")
+    kind: str = Field(validation_alias=AliasPath("installed", "kind"), description="deb, rpm, archive or compose")
     package: str = Field(validation_alias=AliasPath("installed", "package"), description="Name of the package")
     version: str = Field(validation_alias=AliasPath("installed", "version"), description="Its version")
     state: str = Field(validation_alias=AliasPath("installed", "state"), description="dpkg's word; usually installed")

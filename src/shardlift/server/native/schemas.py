@@ -210,7 +210,7 @@ class UpgradeBody(BaseModel):
     policy: PolicyBody = Field(default_factory=PolicyBody, description="Canary, gates and maintenance windows")
     rehearse: Truth | None = Field(
         default=None,
-        description="Over SSH: first start a copy of each node with the image. By default, only an upgrade does",
+        description="First start a copy of each node on its host, with the image. By default, only an upgrade does",
     )
 
     @model_validator(mode="after")

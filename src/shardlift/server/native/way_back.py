@@ -25,7 +25,7 @@ class RollbackBody(BaseModel):
     confirm: str = Field(default="", max_length=128, description="Name of the cluster; without it, nothing happens")
     rehearse: Truth | None = Field(
         default=None,
-        description="Over SSH: first start the old release in a sandbox, which can take minutes; false skips it",
+        description="First start the old release in a sandbox, which can take minutes; false skips it",
     )
 
 

@@ -10,13 +10,17 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from shardlift.access.rights import Right, guarded, needs
+from shardlift.config.home import home_id
 from shardlift.config.settings import Settings
 from shardlift.errors import BusyError, EngineError, NotFoundError, RefusedError, ShardliftError, UsageError
 from shardlift.execution.backend import Backend
-from shardlift.hosts.kinds import kind_of
-from shardlift.model import ADOPTED, SSH, Access, Cluster, Node, NodeSeen, SshLogin, Task, TaskStatus
+from shardlift.hosts.kinds import kind_of, select_driver
+from shardlift.model import SSH, Access, Cluster, Node, NodeSeen, SshLogin, Task, TaskStatus
+from shardlift.model.access import ComposeProject
+from shardlift.model.cluster import HERE
 from shardlift.planning.allocation.limits import zone_attribute
 from shardlift.service.clusters.creation import check_own_name
+from shardlift.service.clusters.discovered import DiscoveredCluster
 from shardlift.service.clusters.existing import cluster_of
 from shardlift.store.encryption import Encryption, key_ids
 from shardlift.store.hooks import access_of, seal_access
@@ -93,11 +97,56 @@ class Adoption:
         Raises OtherClusterError if the name belongs to another cluster. With `replaces`, Shardlift forgets that one
         instead, so that the new one inherits nothing from it.
         """
+        check_own_name(name)
+        before = await self._known(project_id, name)
+        if access.compose is None:
+            found = await self._discover(access)
+        else:
+            from shardlift.service.clusters.compose_adoption import discover_compose_cluster  # noqa: PLC0415  (slow)
+
+            found = await discover_compose_cluster(access, self._settings)
+        members, urls = found.members, found.urls
+        known = replace(found.access, node_ids={member.name: member.id for member in members})
+        other = None
+        if before is not None and (evidence := self._difference(before, known.cluster_uuid, urls)):
+            if not replaces:
+                raise OtherClusterError(name, await self.free_name(project_id, name), evidence)
+            other, before = before, None
+        attribute = zone_attribute(found.settings, members, before.nodes if before else ())
+        driver, site = select_driver(known), self._settings.site
+        if kind_of(driver).bound:  # like a cluster that was created here
+            site = home_id(self._settings.home) if self._store.database.shared else ""
+        cluster = cluster_of(name, members, attribute, self._clock.now(), self._image_id)
+        cluster = _with_ids(replace(cluster, project_id=project_id, site=site), urls, before)
+        if before is not None:
+            cluster, known = await self._with_unfinished(cluster, known, before)
+            known = replace(known, spare_hosts=self._still_spare(before, cluster))
+        async with self._store.database.read() as connection:
+            self._encryption.prepare(await connection.run_sync(key_ids))
+        cluster = replace(
+            cluster,
+            access=seal_access(self._encryption, cluster, known),
+            driver=driver,
+        )
+        if other is not None:
+            await require_idle(self._store.database, other)  # at once: the lease of a task would keep us waiting
+            await despite_late_renewals(lambda: self._supplant(other, cluster))
+        elif before is None:
+            await self._store.add_cluster(cluster)
+        else:
+            await self._store.replace_cluster(cluster)
+        return Adopted(
+            await self._store.cluster(cluster.id),
+            {node: NodePlace(kind, found.folders[node]) for node, kind in found.kinds.items()},
+            found.silent,
+            found.reached,
+        )
+
+    async def _discover(self, access: Access) -> DiscoveredCluster:
+        """Read a cluster through its URLs. With a login on its hosts, also find its systemd units."""
         from shardlift.engine.access import with_pinned  # noqa: PLC0415  (slow to import)
         from shardlift.engine.rest import enter, reachable  # noqa: PLC0415
 
-        check_own_name(name)
-        before = await self._known(project_id, name)
         access = await asyncio.to_thread(with_pinned, access)
         engine, _ = await enter(access)
         async with engine:
@@ -111,46 +160,18 @@ class Adoption:
                 remedy="remove `http.enabled: false` from their settings, restart them, then try again",
             )
         urls = {member.name: f"{scheme}://{places[member.name][0]}" for member in members}
-        other = None
-        if before is not None and (evidence := self._difference(before, access.cluster_uuid, urls)):
-            if not replaces:
-                raise OtherClusterError(name, await self.free_name(project_id, name), evidence)
-            other, before = before, None
-        attribute = zone_attribute(settings, members, before.nodes if before else ())
         answering, given = await reachable(access, urls)
         direct = tuple(urls[name] for name in sorted(answering))
-        known = replace(access, urls=(*direct, *(url for url in access.urls if url not in direct)))
+        access = replace(access, urls=(*direct, *(url for url in access.urls if url not in direct)))
         kinds = {member.name: member.installed_as for member in members}
-        if known.ssh is not None:
+        if access.ssh is not None:
             pids = {member.name: places[member.name][1] for member in members}
-            found = await self._find_engines(known.ssh, urls, pids)
+            found = await self._find_engines(access.ssh, urls, pids)
             kinds = {node: engine.kind for node, engine in found.items()}
-            known = replace(known, ssh=replace(known.ssh, units={node: one.unit for node, one in found.items()}))
-        cluster = cluster_of(name, members, attribute, self._clock.now(), self._image_id)
-        cluster = _with_ids(replace(cluster, project_id=project_id, site=self._settings.site), urls, before)
-        if before is not None:
-            cluster, known = await self._with_unfinished(cluster, known, before)
-            known = replace(known, spare_hosts=self._still_spare(before, cluster))
-        async with self._store.database.read() as connection:
-            self._encryption.prepare(await connection.run_sync(key_ids))
-        cluster = replace(
-            cluster,
-            access=seal_access(self._encryption, cluster, known),
-            driver=ADOPTED if known.ssh is None else SSH,
-        )
-        if other is not None:
-            await require_idle(self._store.database, other)  # at once: the lease of a task would keep us waiting
-            await despite_late_renewals(lambda: self._supplant(other, cluster))
-        elif before is None:
-            await self._store.add_cluster(cluster)
-        else:
-            await self._store.replace_cluster(cluster)
-        return Adopted(
-            await self._store.cluster(cluster.id),
-            {node: NodePlace(kind, places[node][2]) for node, kind in kinds.items()},
-            tuple(name for name in sorted(urls) if name not in answering),
-            len(answering | given),
-        )
+            access = replace(access, ssh=replace(access.ssh, units={node: one.unit for node, one in found.items()}))
+        folders = {name: place[2] for name, place in places.items()}
+        silent = tuple(name for name in sorted(urls) if name not in answering)
+        return DiscoveredCluster(access, members, settings, urls, folders, kinds, silent, len(answering | given))
 
     @needs(Right.ADOPT)
     async def free_name(self, project_id: str | None, name: str, cluster_uuid: str | None = None) -> str:
@@ -199,14 +220,25 @@ class Adoption:
             return cluster
         try:
             async with self._backend.engine(cluster) as engine:
-                found = self.as_it_runs(cluster, await engine.nodes())
+                members = await engine.nodes()
         except EngineError:  # the check says so
             return cluster
+        found = self._with_node_ids(self.as_it_runs(cluster, members), members)
         if keep and found is not cluster:
             _, newest = await self._store.tasks(cluster.id, limit=1)
             if not any(map(_may_be_retried, newest)):  # a retry needs to know what its nodes ran before
                 await self._store.replace_cluster(found)
         return found
+
+    def _with_node_ids(self, cluster: Cluster, members: Sequence[NodeSeen]) -> Cluster:
+        """Return the cluster with the current node IDs. An emptied node has a new one."""
+        if cluster.access is None:
+            return cluster
+        access, names = access_of(self._encryption, cluster), {node.name for node in cluster.nodes}
+        ids = {**access.node_ids, **{member.name: member.id for member in members if member.name in names}}
+        if ids == access.node_ids:
+            return cluster
+        return replace(cluster, access=seal_access(self._encryption, cluster, replace(access, node_ids=ids)))
 
     @needs(Right.SEE)
     def as_it_runs(self, cluster: Cluster, members: Sequence[NodeSeen]) -> Cluster:
@@ -233,15 +265,16 @@ class Adoption:
     @needs(Right.SEE)
     def units(self, cluster: Cluster) -> Mapping[str, str]:
         """Return the systemd unit of each node, by its name. Empty unless Shardlift has found them over SSH."""
-        login = access_of(self._encryption, cluster).ssh if cluster.driver == SSH else None
+        login = access_of(self._encryption, cluster).ssh if cluster.driver in {SSH, HERE} else None
         return {} if login is None else login.units
 
     @needs(Right.ADOPT)
     def without_secrets(self, cluster: Cluster) -> Access:
         """Return how Shardlift reaches the cluster, for a new login. Raises EngineError unless it is adopted."""
         known = access_of(self._encryption, cluster)
-        ssh = None if known.ssh is None else SshLogin(known.ssh.user)
-        return Access(known.urls, ca_pem=known.ca_pem, fingerprint=known.fingerprint, ssh=ssh)
+        ssh = None if known.ssh is None else SshLogin(known.ssh.user, machine=known.ssh.machine)
+        compose = ComposeProject(known.compose.directory, known.compose.host) if known.compose else None
+        return Access(known.urls, ca_pem=known.ca_pem, fingerprint=known.fingerprint, ssh=ssh, compose=compose)
 
     def _running(self, cluster: Cluster, node: Node, member: NodeSeen | None) -> Node:
         if member is None:
@@ -272,10 +305,19 @@ class Adoption:
             planned |= {*(await self._store.task(before.kept.task_id)).total}
         missing = [node for node in before.nodes if node.name in planned - present]
         down = tuple(node for node in missing if (node.address, node.http_port) not in taken)
-        if down and access.ssh is not None and before.access is not None:
-            old = access_of(self._encryption, before).ssh
+        if down and (login := access.ssh) is not None and before.access is not None:
+            earlier = access_of(self._encryption, before)
+            if access.compose is not None and earlier.compose is not None:
+                services = {name: one for name, one in earlier.compose.nodes.items() if name in planned - present}
+                access = replace(
+                    access,
+                    urls=(*access.urls, *(node.url for node in down)),
+                    node_ids={**earlier.node_ids, **access.node_ids},
+                    compose=replace(access.compose, nodes={**services, **access.compose.nodes}),
+                )
+            old = earlier.ssh
             units = {} if old is None else {node.name: old.units[node.name] for node in down if node.name in old.units}
-            access = replace(access, ssh=replace(access.ssh, units={**units, **access.ssh.units}))
+            access = replace(access, ssh=replace(login, units={**units, **login.units}))
         return replace(cluster, nodes=(*cluster.nodes, *down)), access
 
     @needs(Right.ADOPT)
@@ -319,7 +361,8 @@ class Adoption:
                     f"Shardlift cannot work on the host of {name}: the engine there {state}",
                     field="ssh",
                     value=name,
-                    remedy="leave out --ssh, and upgrade the cluster with --by-hand or --host-command",
+                    remedy="for a Compose service, use --compose DIRECTORY instead of the URL; otherwise leave out "
+                    f"{'--here' if login.machine else '--ssh'}, and upgrade it with --by-hand or --host-command",
                 )
         return found
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from urllib.parse import urlsplit
 
 from shardlift.access.rights import Right, needs
 from shardlift.model import (
@@ -30,6 +32,7 @@ from shardlift.planning.estimates.recovery_rate import RECOVERY_LIMIT
 from shardlift.planning.plan.dry_run import plan_and_forecast
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.system.clock import SystemClock
+from shardlift.system.machine import is_local_address
 from shardlift.work.checking.observation import observe
 from shardlift.work.checking.reports import CheckReport
 from shardlift.work.checking.threads import in_thread_if_large
@@ -41,7 +44,7 @@ _NODE_GONE = {"NODE_LEFT", "NODE_RESTARTING"}  # why a copy is unassigned
 class ExistingReport:
     """The check of an existing cluster. `low_s` and `high_s`: how long its upgrade takes, None without a plan.
 
-    `refused`: what Shardlift could not read, because the login lacks a privilege.
+    `refused`: what Shardlift could not read, because the login lacks a privilege. `is_local`: the URL is local.
     """
 
     cluster: Cluster
@@ -51,6 +54,14 @@ class ExistingReport:
     low_s: float | None
     high_s: float | None
     refused: tuple[str, ...] = ()
+    is_local: bool = False
+
+    @property
+    def adopt_with(self) -> str | None:
+        """`compose` or `here`, if that option of `cluster adopt` fits the nodes."""
+        if self.seen.readiness is not None and self.seen.readiness.containers:
+            return "compose"
+        return "here" if self.is_local and all(is_local_address(one.address) for one in self.cluster.nodes) else None
 
 
 @needs(Right.CHECK_BY_URL)
@@ -93,7 +104,8 @@ async def check_existing(
     if high_s is not None:
         findings += new_indices_findings(name, seen, high_s)
     check = CheckReport.of(asked, findings, plan, forecast)
-    return ExistingReport(asked.cluster, seen, image, check, low_s, high_s, tuple(sorted(engine.refused)))
+    is_local = await asyncio.to_thread(is_local_address, urlsplit(access.urls[0]).hostname or "")
+    return ExistingReport(asked.cluster, seen, image, check, low_s, high_s, tuple(sorted(engine.refused)), is_local)
 
 
 def restart_under_way(seen: Observation) -> str | None:

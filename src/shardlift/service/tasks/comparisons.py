@@ -83,7 +83,7 @@ class Comparisons:
                 f"a comparison needs a sandbox on a host, and Shardlift does not log in on those of {cluster.name}",
                 field="cluster",
                 value=cluster.name,
-                remedy="it works for clusters that were adopted with --ssh",
+                remedy="it works for clusters that were adopted with --ssh, --here or --compose",
             )
         if not 0 <= (request.listen_s or 0) <= LISTEN_MAX_S:
             remedy = f"give 0 to {LISTEN_MAX_S // 3600} hours"

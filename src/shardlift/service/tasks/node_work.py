@@ -12,6 +12,7 @@ from shardlift.access.audit import note
 from shardlift.config.settings import Settings
 from shardlift.errors import UsageError
 from shardlift.execution.backend import Backend
+from shardlift.hosts.kinds import kind_of
 from shardlift.hosts.protocol import Driver, Machines, Provisioner
 from shardlift.hosts.ssh.scripts import script_of
 from shardlift.model import Cluster, Finding, Image, Task
@@ -84,6 +85,7 @@ class NodeWork:
             return
         nodes = [node for node in cluster.nodes if node.name in (intent.chosen or ())]
         shared = "Shardlift itself and all nodes of this cluster run on this machine"
+        shared = "all containers share one host" if kind_of(cluster.driver).compose else shared
         if problem := await hosts.reboot_problem(nodes) if isinstance(hosts, Machines) else shared:
             raise UsageError(
                 f"Shardlift cannot reboot the hosts of {cluster.name} one by one: {problem}",

@@ -89,7 +89,9 @@ async def check_rules(
     findings += moves.findings
     if any(finding.severity is Severity.BLOCK for finding in findings):
         plan = None
-    diffs = {name: host.rehearsal.diffs for name, host in rule_input.hosts.items() if host.rehearsal is not None}
+    diffs = {
+        name: host.diffs + (host.rehearsal.diffs if host.rehearsal else ()) for name, host in rule_input.hosts.items()
+    }
     hosts = rule_input.new_hosts
     changes = tuple(FileChange((name,), diff, hosts[name].name) for name, new in moves.arriving.items() for diff in new)
     changes += _file_changes({**diffs, **moves.staying})

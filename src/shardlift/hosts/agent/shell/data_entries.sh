@@ -2,6 +2,16 @@
 DATA_ENTRIES='@DATA_ENTRIES@'
 MOUNT_TABLE=/proc/self/mountinfo
 
+for_each_path() { # LIST FUNCTION ARGUMENT ...: call it with each line as the first argument, until it fails
+    local lines="$1" action="$2" each
+    shift 2
+    while IFS= read -r each <&4; do
+        test -z "$each" || "$action" "$each" "$@" 4<&- || return
+    done 4<<END
+$lines
+END
+}
+
 list_mounts() { # PATH: print the mount points at or below it. Device numbers would not reveal a bind mount.
     test -r "$MOUNT_TABLE" || return 0
     TOP=$(readlink -m -- "${1%/*}/")/${1##*/} awk '

@@ -40,16 +40,6 @@ store_open_data_paths() {
     ! found=$(open_data_paths) || store_data_paths "$found"
 }
 
-for_each_path() { # LIST FUNCTION ARGUMENT ...: call it with each line as the first argument, until it fails
-    local lines="$1" action="$2" each
-    shift 2
-    while IFS= read -r each <&4; do
-        test -z "$each" || "$action" "$each" "$@" 4<&- || return
-    done 4<<END
-$lines
-END
-}
-
 print_if_node() { # DIRECTORY NODE_ID: print its real path if the node's data is there, or was moved aside there
     as_engine sh -c 'cd "$1" && for top in . "$3"; do
             grep -qsaF -e "$2" "$top"/_state/node-*.st "$top"/nodes/0/_state/node-*.st && pwd -P && break

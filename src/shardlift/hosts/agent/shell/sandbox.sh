@@ -7,7 +7,7 @@
 # Shardlift stays silent, or the disk runs short. After a power cut, the next boot deletes them.
 SANDBOX=$STATE/sandbox SANDBOX_AT_BOOT=/etc/tmpfiles.d/shardlift-sandbox.conf
 SANDBOX_NODE=shardlift-sandbox-node.service SANDBOX_KEEPER=shardlift-sandbox.service
-SANDBOX_PORT=19200 SANDBOX_START_SECONDS=600 ANSWERS_BYTES=4194304 # as much as Shardlift reads of one command
+SANDBOX_PORT=19200 SANDBOX_START_SECONDS=600
 
 use_sandbox() { # from now on, the functions of the rehearsal work on the sandbox
     REHEARSAL=$SANDBOX REHEARSAL_SECONDS=$SANDBOX_START_SECONDS copy=$SANDBOX_NODE network=$SANDBOX_KEEPER
@@ -125,14 +125,6 @@ no_sandbox() {
     fail "the sandbox is gone: its disk has run short, its deadline has passed, or the host has rebooted" \
         "compare again, perhaps with fewer --indices"
 }
-
-# One connection for each request, because an engine would work on the requests of one connection at the same time.
-# The output ends when it is full. The first answer is cut so that it fits, and Shardlift asks again for those that do not.
-ASK='trap "" PIPE
-while IFS= read -r -d "" request; do
-    { printf %s "$request" >&3 && timeout "$1" head -c $(($2 - 1)) <&3; } 3<>"/dev/tcp/127.0.0.1/$3"
-    printf "\0" || exit
-done 2>/dev/null | head -c "$2"'
 
 ask() { # SECONDS for each request
     use_sandbox

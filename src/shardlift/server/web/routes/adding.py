@@ -9,6 +9,7 @@ import json
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import PurePosixPath
 from typing import Any, TypeVar, cast
 
 from fastapi import APIRouter
@@ -18,6 +19,7 @@ from shardlift.access.rights import Right, serves
 from shardlift.engine.roles import role_of
 from shardlift.errors import ShardliftError, UsageError, wrong_value
 from shardlift.model import Access, EngineKind, InstanceType, Simulation, SshLogin, Strategy
+from shardlift.model.access import ComposeProject
 from shardlift.model.requests import CreateCluster, NodeGroup
 from shardlift.model.values import WrongValueError, addresses
 from shardlift.planning.allocation.limits import zone_attribute
@@ -26,6 +28,7 @@ from shardlift.server.web.render import page, shown
 from shardlift.server.web.routes.jobs import Job, follow
 from shardlift.server.web.visitors import Visit, Visitor, done
 from shardlift.service.clusters.adoption import OtherClusterError
+from shardlift.service.clusters.discovered import with_hosts
 from shardlift.service.clusters.existing import check_existing, cluster_of
 from shardlift.service.home.profile import default_project
 from shardlift.service.service import Service
@@ -39,7 +42,10 @@ T = TypeVar("T")
 
 router = APIRouter()
 
-_FIELDS = ("url", "name", "user", "password", "token", "ca", "client_cert", "fingerprint", "ssh_user", "sudo_password")
+_FIELDS = (
+    "url", "name", "user", "password", "token", "ca", "client_cert", "fingerprint", "ssh_user", "sudo_password", "here",
+    "compose", "docker_host",
+)  # fmt: skip
 _SECRETS = ("password", "token", "client_cert", "sudo_password")
 _DRAFT_S = 900.0
 # Six nodes in about three minutes.
@@ -72,7 +78,10 @@ async def ask_for_cluster(visit: Visit, cluster: str = "") -> HTMLResponse:
     with suppress(ShardliftError):  # a login that is lost is a reason to come here
         access = visit.service.adoption.without_secrets(known)
         values |= {"url": access.urls[0], "ca": access.ca_pem or "", "fingerprint": access.fingerprint or ""}
-        values |= {"ssh": "yes", "ssh_user": access.ssh.user or ""} if access.ssh else {}
+        if access.compose is not None:
+            values |= {"url": "", "compose": access.compose.directory, "docker_host": access.compose.host}
+        if access.ssh is not None:
+            values |= {"here" if access.ssh.machine else "ssh": "yes", "ssh_user": access.ssh.user or ""}
     return first_visit(visit, Form(values))
 
 
@@ -80,7 +89,7 @@ def _form(visit: Visitor) -> Form:
     """Return the form. No page has its secrets: between a check and the adoption, this server remembers them."""
     drafts = cast("Cache[str, dict[str, str]]", visit.request.app.state.drafts)
     kept = drafts.get(visit.csrf) or {}
-    same = all(kept.get(name) == visit.form.get(name) for name in ("url", "user"))
+    same = all(kept.get(name) == visit.form.get(name) for name in ("url", "user", "compose", "docker_host"))
     again = {name: kept.get(name, "") for name in _SECRETS if same and f"{name}_kept" in visit.form}
     values = {**visit.form, **{name: secret for name, secret in again.items() if not visit.form.get(name)}}
     kept.clear()
@@ -99,18 +108,22 @@ def _access(form: Form) -> Access:
         raise UsageError("it has characters that no key has", field="token", remedy="paste only the key")
     basic = base64.b64encode(f"{form['user']}:{form.values.get('password', '')}".encode()).decode()
     token = f"{'Bearer' if form['kind'] == 'bearer' else 'ApiKey'} {form['token'].rpartition(' ')[2]}"
-    ssh = SshLogin(form["ssh_user"] or None, form.values.get("sudo_password") or None) if form["ssh"] == "yes" else None
-    urls = _parsed(form, "url", addresses.cluster_urls)
-    if not urls:
+    urls = _parsed(form, "url", addresses.cluster_urls) or ()
+    if not urls and not form["compose"]:
         raise UsageError("the address is missing", field="url", remedy="give one such as https://node-1:9200")
-    return Access(
+    access = Access(
         urls,
         authorization=f"Basic {basic}" if form["user"] else token if form["token"] else None,
         client_pem=_parsed(form, "client_cert", lambda pem: pem_of(pem.encode())),
         ca_pem=_parsed(form, "ca", lambda pem: pem_of(pem.encode())),
         fingerprint=_parsed(form, "fingerprint", addresses.fingerprint),
-        ssh=ssh,
     )
+    project = ComposeProject(form["compose"], form["docker_host"]) if form["compose"] else None
+    here = form["here"] == "yes" and project is None
+    if here and form["ssh"] == "yes":
+        raise UsageError("the nodes are either on this machine or behind SSH", field="here", remedy="tick one of them")
+    login = SshLogin(form["ssh_user"] or None, form.values.get("sudo_password") or None)
+    return with_hosts(access, login if project or here or form["ssh"] == "yes" else None, here=here, project=project)
 
 
 def _parsed(form: Form, name: str, parse: Callable[[str], T]) -> T | None:
@@ -129,6 +142,9 @@ async def check_by_url(visit: Visit) -> HTMLResponse:
     from shardlift.engine.rest import enter  # noqa: PLC0415  (slow to import)
 
     form, service = _form(visit), visit.service
+    if form["compose"]:  # only an adopted project can be checked
+        form.values = {**form.values, "name": form["name"] or PurePosixPath(form["compose"]).name or "compose"}
+        return first_visit(visit, form)
     try:
         access = replace(_access(form), ssh=None)
         engine, name = await enter(access)

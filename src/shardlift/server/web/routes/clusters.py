@@ -67,14 +67,15 @@ async def show_cluster(visit: Visit, name: str) -> Response:
             summary, values["choices"] = replace(summary, actions=(), steps=(), log=(), commands=(), error=""), ()
         tasks = (await service.tasks(cluster.id, limit=_TASKS_SHOWN)).items
         past = [(one, standings.image_of(service, cluster, one.image_id)) for one in tasks]
+        kind = kind_of(cluster.driver)
         rights = {
             "may_act": visit.acts,
             "may_remove": visit.may(right_to_remove(cluster)),
             "is_owner": visit.may(Right.ADOPT),
-            "compares": visit.may(Right.COMPARE) and kind_of(cluster.driver).sited,
+            "compares": visit.may(Right.COMPARE) and (kind.sited or kind.bound),
         }
         rows = node_rows(standing, survey, await standings.elected(service, standing))
-        created = kind_of(cluster.driver).created
+        created = kind.created
         values["project"] = await visit.project_of(cluster)
         return shown(
             "cluster.html", **values, **rights, summary=summary, links=links, rows=rows, past=past, created=created

@@ -1,0 +1,45 @@
+"""Connects to nodes through a relay instead of the network, for containers without a published port."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Awaitable, Callable
+from ssl import SSLContext
+
+import aiohttp
+from aiohttp.client_proto import ResponseHandler
+
+Relay = Callable[[str, int], Awaitable[socket.socket]]
+"""Opens a connection to the host and port of a URL. Raises OSError, like a direct connection."""
+
+RELAY_SETUP_S = 4.0  # added to short timeouts, because each connection starts several processes
+_CONNECTIONS_PER_NODE = 4
+
+
+class RelayConnector(aiohttp.BaseConnector):
+    """TLS still runs end to end, between this process and the node."""
+
+    def __init__(self, relay: Relay, tls: SSLContext | None) -> None:
+        super().__init__(limit=0, limit_per_host=_CONNECTIONS_PER_NODE)
+        self._relay = relay
+        self._tls = tls
+
+    def close(self, *, abort_ssl: bool = True) -> Awaitable[None]:
+        """Like `TCPConnector`, do not wait for the end of TLS. OpenSearch never confirms it."""
+        return super().close(abort_ssl=abort_ssl)
+
+    async def _create_connection(
+        self, req: aiohttp.ClientRequest, *_args: object, **_kwargs: object
+    ) -> ResponseHandler:
+        host, port = req.url.host or "", req.url.port or 0
+        tls, name = (self._tls, host) if req.is_ssl() else (None, None)
+        connection = await self._relay(host, port)
+        try:
+            _, handler = await asyncio.get_running_loop().create_connection(
+                self._factory, sock=connection, ssl=tls, server_hostname=name
+            )
+        except BaseException:
+            connection.close()
+            raise
+        return handler

@@ -1,0 +1,215 @@
+"""Finds what would be lost, or would go wrong, if the containers of a project were recreated. Changes nothing."""
+
+from __future__ import annotations
+
+import json
+import posixpath
+import re
+from collections.abc import AsyncIterator, Iterator, Sequence
+
+from shardlift.hosts.compose.container import Container, is_below
+from shardlift.hosts.compose.discovery import list_label_files, probe_node
+from shardlift.hosts.compose.file_edit import File
+from shardlift.hosts.compose.image_edits import split_image
+from shardlift.hosts.compose.project import Sources, find_file
+from shardlift.hosts.compose.services import Services
+from shardlift.hosts.compose.state import Upgrade
+from shardlift.model import Finding, Severity
+from shardlift.model.access import ComposeNode
+from shardlift.model.containers import advise_data_mount
+from shardlift.text.printed import command
+from shardlift.text.readable import some
+
+# OpenSearch's entrypoint writes these in each new container, together with the first one.
+_DEMO_FILES = re.compile(
+    r"config/(esnode\.pem|esnode-key\.pem|kirk\.pem|kirk-key\.pem|root-ca\.pem|opensearch\.yml"
+    r"|opensearch-security/internal_users\.yml)|plugins/opensearch-security/.*"
+)
+_UPDATERS = ("watchtower", "ouroboros", "whats-up-docker", "getwud/wud")
+_ADOPT_AGAIN = "adopt the project again"
+
+
+def block(subject: str, reason: str, evidence: str, remedy: str) -> Finding:
+    return Finding("", Severity.BLOCK, subject, reason, evidence, remedy)
+
+
+def warn(subject: str, reason: str, evidence: str, remedy: str) -> Finding:
+    return Finding("", Severity.WARN, subject, reason, evidence, remedy)
+
+
+def check_memory_mounts(node: ComposeNode, container: Container) -> Iterator[Finding]:
+    """Yield the only thing that a plain restart would lose."""
+    for path in node.data_paths:
+        if (mount := container.find_mount(path)) is not None and mount.kind == "tmpfs":
+            yield block(
+                node.service,
+                "the node's data is in memory, and stopping the container deletes it",
+                f"{mount.target} is a tmpfs",
+                "take a snapshot, mount a volume at the data path, and restore the snapshot",
+            )
+
+
+async def check_node(services: Services, sources: Sources, node: ComposeNode, version: str) -> AsyncIterator[Finding]:
+    """Yield why the node's container must not be recreated. `version`: the one that it runs."""
+    service, docker = node.service, services.docker
+    containers = await docker.list_services(service)
+    running = [one for one in containers if one.status == "running" and one.is_active]
+    if not containers:
+        yield block(service, "the service has no container", "Docker lists none", "run `docker compose up -d`")
+        return
+    if len(running) > 1:
+        yield block(service, "the service has several replicas", some([one.name for one in running]), "scale it to 1")
+    container = (running or containers)[0]
+    for finding in (*check_memory_mounts(node, container), *_check_mounts(node, container)):
+        yield finding
+    if container.is_held:
+        return
+    if list_label_files(container) != (docker.project.files, docker.project.env_files):
+        evidence = f"it uses {some([*sum(list_label_files(container), ())])}"
+        yield block(service, "the container was created from different files than at adoption", evidence, _ADOPT_AGAIN)
+    elif running and await probe_node(docker, container) != node:
+        evidence = f"the data was in {some(node.data_paths)}, and the port was {node.port}"
+        yield block(service, "the node's paths, port or user have changed since adoption", evidence, _ADOPT_AGAIN)
+    elif drift := await check_drift(services, container, version):
+        yield drift
+    if lost := await _check_container_files(services, sources, node, container):
+        yield lost
+
+
+def _check_mounts(node: ComposeNode, container: Container) -> Iterator[Finding]:
+    for number, path in enumerate(node.data_paths):
+        if container.find_mount(path) is None:
+            yield block(
+                node.service,
+                "the node's data is inside its container, and recreating the container deletes it",
+                f"{path} is on neither a volume nor a bind mount",
+                advise_data_mount(container.name, path, f"./{node.service}-data{number or ''}"),
+            )
+    for mount in container.mounts:
+        if any(is_below(mount.target, f"{node.home}/{one}") for one in ("plugins", "modules", "lib")) or is_below(
+            node.home, mount.target
+        ):
+            yield block(
+                node.service,
+                "a mount would carry programs of the old version into the new one",
+                f"{mount.target} is mounted from {mount.source}",
+                "install plugins in a Dockerfile with a version argument, and mount only data and configuration",
+            )
+
+
+async def check_drift(services: Services, container: Container, version: str) -> Finding | None:
+    """Return a finding if `up -d` would recreate the container. `config --hash` is unreliable, so ask for a dry run."""
+    docker, service = services.docker, container.service
+    if await docker.find_image(container.image) not in {container.image_id, None}:
+        return block(
+            service,
+            "the service's tag now refers to a different image than the running one",
+            f"{container.image} has moved since the container was created",
+            f"set its image to {split_image(container.image)[0]}:{version}, and run `docker compose up -d`",
+        )
+    dry_run = docker.compose("--dry-run", "up", "--no-start", "--no-deps", "--no-build", "--pull", "never", service)
+    output = await docker.run("sh", "-c", '"$@" 2>&1 || "$@"', "sh", *dry_run, action=f"check the files of {service}")
+    if not re.search(rb"\bRecreate\b", output):
+        return None
+    return block(
+        service,
+        "the Compose files differ from the running container",
+        "`docker compose up -d` would recreate it",
+        "undo the edit, or apply it with `docker compose up -d`. Move variables from your shell into .env",
+    )
+
+
+async def _check_container_files(
+    services: Services, sources: Sources, node: ComposeNode, container: Container
+) -> Finding | None:
+    """Return a finding for certificates, word lists, plugins and keystore entries that no new container would have."""
+    output = await services.docker.run("docker", "diff", container.id, action=f"compare {node.service} with its image")
+    changed = set(re.findall(r"(?m)^[AC] (.*)$", output.decode(errors="replace")))
+    parents = {posixpath.dirname(path) for path in changed}
+    resolved = sources.services.get(node.service, {})
+    injected = {one.get("target") for kind in ("configs", "secrets") for one in resolved.get(kind, ())}
+    has_demo = f"{node.config}/esnode.pem" in changed or f"{node.config}/kirk.pem" in changed
+    lost = [
+        path
+        for path in sorted(changed - parents - injected - {node.config, f"{node.home}/plugins"})
+        if (is_below(path, node.config) or is_below(path, f"{node.home}/plugins"))
+        and container.find_mount(path) is None
+        and not (has_demo and _DEMO_FILES.fullmatch(posixpath.relpath(path, node.home)))
+    ]
+    for keystore in [path for path in lost if path.endswith(".keystore") and posixpath.dirname(path) == node.config]:
+        if not await _list_own_secrets(services, node, container, posixpath.basename(keystore).partition(".")[0]):
+            lost.remove(keystore)
+    if not lost:
+        return None
+    plugins = sorted({path.removeprefix(f"{node.home}/plugins/").partition("/")[0] for path in lost} - {""})
+    files = [posixpath.relpath(path, node.config) for path in lost if is_below(path, node.config)]
+    copy = command("sudo docker cp -a {} {}", f"{container.name}:{node.config}", f"./{node.service}-config")
+    remedies = [f"run `{copy}`, and add the volume `./{node.service}-config:{node.config}`"] if files else []
+    remedies += ["install the plugins in a Dockerfile with a version argument"] if plugins else []
+    return (warn if container.installs_at_startup else block)(
+        node.service,
+        "files that exist only in the container would be lost when it is recreated",
+        some([*(f"the plugin {name}" for name in plugins), *files]),
+        f"{'; '.join(remedies)}; then recreate the container",
+    )
+
+
+async def _list_own_secrets(services: Services, node: ComposeNode, container: Container, engine: str) -> set[str]:
+    """Return the keystore entries that a new container would not create by itself."""
+    if container.status != "running":
+        return set()
+    argv = ("docker", "exec", f"--user={node.user}", container.id, f"{node.home}/bin/{engine}-keystore", "list")
+    result = await services.docker.call(argv)
+    automatic = {"keystore.seed"}
+    if container.environment.keys() & {"ELASTIC_PASSWORD", "ELASTIC_PASSWORD_FILE"}:
+        automatic.add("bootstrap.password")
+    entries = set(re.findall(r"(?m)^[\w.-]+$", result.stdout.decode(errors="replace")))
+    return {"unreadable"} if result.code else entries - automatic
+
+
+async def check_writable(services: Services, sources: Sources, upgrade: Upgrade) -> AsyncIterator[Finding]:
+    edits = [*(edit for plan in upgrade.plans.values() for edit in plan.edits), *upgrade.final.edits]
+    files = {edit.file for edit in edits} | {File(find_file(sources.files, service).name) for service in upgrade.nodes}
+    for file in sorted(files, key=str):
+        if not await services.project.is_writable(file):
+            yield block(
+                "",
+                "a file that the upgrade must edit is not writable",
+                str(file),
+                "let Shardlift's user write to it. As root, Shardlift edits a file as the owner of its directory",
+            )
+
+
+async def check_surroundings(services: Services, sources: Sources, upgrade: Upgrade) -> AsyncIterator[Finding]:
+    """Yield warnings about what else the upgrade affects, or is affected by."""
+    docker = services.docker
+    in_git = 'cd "$1" && until test -e .git; do test "$PWD" != / && cd .. || exit; done'
+    if not (await docker.call(("sh", "-c", in_git, "sh", docker.project.directory))).code:
+        remedy = "commit the change afterwards, and do not deploy or check out during the task"
+        yield warn("", "the upgrade edits files in a Git work tree", docker.project.directory, remedy)
+    images = (await docker.run("docker", "ps", "--format", "{{.Image}}", action="list containers")).decode().split()
+    if updaters := sorted({image for image in images if any(name in image for name in _UPDATERS)}):
+        yield warn("", "an automatic updater could recreate the nodes", some(updaters), "stop it during the upgrade")
+    if clients := _list_clients(sources, list(upgrade.plans), list(upgrade.nodes)):
+        reason = "other services use the engine, and may require a specific version"
+        yield warn("", reason, some(clients), "check that they support the new version; Shardlift does not change them")
+    for service, (cause, remedy) in upgrade.skipped.items():
+        yield warn(service, "this service will not be upgraded, and may stop working", cause, remedy)
+    if upgrade.dashboards:
+        reason = "Kibana or Dashboards is upgraded after the nodes, and is unavailable until then"
+        remedy = "for a new major version, approve the canary promptly"
+        yield warn("", reason, some(sorted(upgrade.dashboards)), remedy)
+    if upgrade.final.obstacle:
+        remedy = "upgrade the other services yourself, and then restore the variable in the edited lines"
+        yield warn("", "the upgraded services will keep exact tags", upgrade.final.obstacle, remedy)
+
+
+def _list_clients(sources: Sources, upgraded: Sequence[str], nodes: Sequence[str]) -> list[str]:
+    pattern = re.compile(rf"(?<![\w.-])(?:{'|'.join(map(re.escape, nodes))})(?![\w.-])")
+    return [
+        name
+        for name, resolved in sources.services.items()
+        if name not in upgraded
+        and pattern.search(json.dumps([resolved.get(key) for key in ("environment", "depends_on", "network_mode")]))
+        and "discovery.seed_hosts" not in resolved.get("environment", {})
+    ]

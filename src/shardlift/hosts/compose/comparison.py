@@ -1,0 +1,109 @@
+"""The sandbox of a comparison: a new single node without security, from the images of a service."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Awaitable, Callable, Sequence
+
+from shardlift.errors import DriverError
+from shardlift.hosts.compose.container import Container
+from shardlift.hosts.compose.helper import PULL_REMEDY
+from shardlift.hosts.compose.rehearsal import describe_failure
+from shardlift.hosts.compose.sandbox import Launch, NodeCopy
+from shardlift.hosts.compose.services import Services
+from shardlift.hosts.compose.settings_edits import list_settings, parse_settings
+from shardlift.hosts.compose.state import ServicePlan
+from shardlift.hosts.configuration.change import encoded
+from shardlift.hosts.protocol import Sandbox
+from shardlift.hosts.sandbox_protocol import exchange_requests, select_query_settings
+from shardlift.model import Image
+from shardlift.model.access import ComposeNode
+from shardlift.model.comparison import Reply, Request, Room, decides_answers
+
+_PORT, _START_TIMEOUT_S = 19200, 600
+_SECRETS = ("ELASTIC_PASSWORD", "ELASTIC_PASSWORD_FILE", "KEYSTORE_PASSWORD", "DISABLE_SECURITY_PLUGIN")
+_SWITCHES = {
+    "opensearch-security": ("plugins.security.disabled", "true"),
+    "x-pack-security": ("xpack.security.enabled", "false"),
+    "x-pack-ml": ("xpack.ml.enabled", "false"),
+}
+
+
+class ComposeSandbox(Sandbox):
+    """`stage` makes the image of a release available, and returns the node's plan for it."""
+
+    def __init__(
+        self, services: Services, node: ComposeNode, engine: str, stage: Callable[[Image], Awaitable[ServicePlan]]
+    ) -> None:
+        self._services, self._node, self._stage = services, node, stage
+        self._copy = NodeCopy(services, node)
+        self._settings_file = f"{engine}.yml"
+        self._plans: dict[str, ServicePlan] = {}
+
+    async def room(self) -> Room:
+        services, container = self._services, await self._services.require(self._node.service)
+        await services.docker.pull(services.helper_image, PULL_REMEDY)
+        found = await services.make_helper(self._node, container).ask("room", "-")
+        disk, free = (int(one) * 1024 for one in found.row("disk_kib", 2))
+        release = (await services.images.read_contents(container.image_id, self._node.home)).release
+        memory, repositories = int(found.text("memory_kib")) * 1024, await self._list_repositories(container)
+        return Room("", release, memory, free, disk, beside_data=True, repositories=repositories)
+
+    async def bring(self, image: Image) -> None:
+        container = await self._services.require(self._node.service)
+        if (await self._services.images.read_contents(container.image_id, self._node.home)).release != image.reference:
+            self._plans[image.reference] = await self._stage(image)
+
+    async def start(
+        self, release: str, *, heap_mib: int, deadline_s: int, free_mib: int, keeps_data: bool
+    ) -> str | None:
+        services, node, plan, name = self._services, self._node, self._plans.get(release), self._settings_file
+        container = await services.require(node.service)
+        image = plan.staged if plan else container.image_id
+        files = {file: encoded(edit.after) for file, edit in plan.settings.files.items()} if plan else {}
+        own = files.get(name) or await services.read_file(container, f"{node.config}/{name}") or b""
+        files[name] = select_query_settings(own, name)
+        changed = {**container.environment, **(plan.settings.environment if plan else {})}
+        environment: dict[str, str | None] = dict.fromkeys((*list_settings(container.environment), *_SECRETS))
+        environment |= {key: value for key, value in list_settings(changed).items() if decides_answers(key)}
+        contents = await services.images.read_contents(image, node.home)
+        environment |= dict(_SWITCHES[one] for one in (*contents.plugins, *contents.modules) if one in _SWITCHES)
+        environment |= {
+            "DISABLE_INSTALL_DEMO_CONFIG": "true",
+            "cluster.name": "sandbox",
+            "node.name": "sandbox",
+            "discovery.type": "single-node",
+            "network.host": "127.0.0.1",
+            "http.port": str(_PORT),
+            "cluster.routing.allocation.disk.threshold_enabled": "false",
+            "path.data": node.data_paths[0],
+            "path.repo": ",".join(await self._list_repositories(container)) or None,
+        }
+        if not keeps_data:
+            await self._copy.create(container, idle_s=deadline_s, free_mib=free_mib)
+        await self._copy.fill(metadata=False)
+        await self._copy.call("remove-keystore")
+        log = await self._copy.start(container, Launch(image, _PORT, heap_mib, _START_TIMEOUT_S, environment, files))
+        return None if log is None else describe_failure(log)
+
+    async def ask(self, requests: Sequence[Request], *, each_s: int) -> list[Reply]:
+        async def relay(sent: bytes, timeout_s: float) -> bytes:
+            return await self._copy.call("ask", str(_PORT), str(each_s), stdin=sent, timeout_s=timeout_s)
+
+        return await exchange_requests(self._services.docker.host.name, requests, each_s, relay)
+
+    async def remove(self, *, tidy: bool) -> None:
+        await self._copy.remove()
+        if tidy and (await self._services.state.read()).upgrade is None:
+            await self._services.images.remove_staged()
+
+    async def _list_repositories(self, container: Container) -> tuple[str, ...]:
+        """Return the directories of `path.repo` that the copy can see."""
+        own = await self._services.read_file(container, f"{self._node.config}/{self._settings_file}")
+        try:
+            settings = parse_settings(own or b"", self._settings_file) | list_settings(container.environment)
+        except DriverError:
+            return ()
+        paths = (posixpath.join(self._node.home, one) for one in settings.get("path.repo", "").split(",") if one)
+        mounts = {path: container.find_mount(path) for path in paths}
+        return tuple(path for path, mount in mounts.items() if mount and mount.target not in self._node.data_paths)

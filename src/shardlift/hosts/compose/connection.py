@@ -1,0 +1,33 @@
+"""Opens a Compose project, on this machine or over SSH."""
+
+from __future__ import annotations
+
+from shardlift.config.settings import Settings
+from shardlift.hosts.compose.docker import Docker
+from shardlift.hosts.compose.services import Services
+from shardlift.hosts.ssh.command_log import CommandLog
+from shardlift.hosts.ssh.commands import SshHosts
+from shardlift.model import SshLogin
+from shardlift.model.access import ComposeProject
+
+_REMOTE_STATE = ".local/state/shardlift-compose"  # relative to the home directory of the SSH user
+_WORD_MAX = 200
+
+
+class ComposeConnection:
+    """The connection to one Docker host. Its owner calls `close`."""
+
+    def __init__(self, login: SshLogin, project: ComposeProject, settings: Settings) -> None:
+        self._log = CommandLog(settings.home)
+        self._hosts = SshHosts(login, config=settings.ssh_config, log=self._record)
+        self.host = self._hosts.host(project.host or "this machine")
+        state = _REMOTE_STATE if project.host else str(settings.home.absolute() / "compose")
+        self.services = Services(Docker(self.host, project), state, settings.helper_image)
+
+    async def close(self) -> None:
+        await self._hosts.close()
+        self._log.close()
+
+    def _record(self, host: str, argv: tuple[str, ...], code: int | None, took_s: float, _output: str) -> None:
+        """Leave out the text of scripts, and all output: Compose can quote the user's passwords."""
+        self._log(host, tuple("(script)" if len(word) > _WORD_MAX else word for word in argv), code, took_s, "")

@@ -1,0 +1,111 @@
+"""What `docker inspect` reports about a container. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from pathlib import PurePosixPath
+from typing import Any
+
+LABEL = "com.docker.compose."
+HOLD_MESSAGE = "Shardlift is keeping this node stopped"
+_SECRET_NAME = re.compile(r"pass|secret|token|key", re.IGNORECASE)
+_SECRET_LENGTH_MIN = 6  # masking shorter values would garble ordinary words
+
+
+@dataclass(frozen=True, slots=True)
+class Mount:
+    """`kind`: bind, volume or tmpfs. `source`: a host path, or the name of a volume."""
+
+    kind: str
+    source: str
+    target: str
+    writable: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Container:
+    """`status` is Docker's state, such as `running` or `restarting`. `command` includes the entrypoint."""
+
+    id: str
+    name: str
+    image: str
+    image_id: str
+    status: str
+    pid: int
+    started_at_s: float
+    restart_count: int
+    exit_code: int
+    labels: Mapping[str, str]
+    mounts: tuple[Mount, ...]
+    published_ports: frozenset[int]
+    groups: tuple[str, ...]
+    command: str = field(repr=False)
+    environment: Mapping[str, str] = field(repr=False)
+
+    @classmethod
+    def parse(cls, found: Mapping[str, Any]) -> Container:
+        config, state, host = found["Config"], found["State"], found["HostConfig"]
+        mounts = [
+            Mount(one["Type"], one.get("Name") or one["Source"], one["Destination"].rstrip("/"), one["RW"])
+            for one in found["Mounts"]
+        ]
+        mounts += [Mount("tmpfs", "", target.rstrip("/"), writable=True) for target in host.get("Tmpfs") or ()]
+        return cls(
+            id=found["Id"],
+            name=found["Name"].removeprefix("/"),
+            image=config["Image"],
+            image_id=found["Image"],
+            status=state["Status"],
+            pid=state["Pid"],
+            started_at_s=datetime.fromisoformat(state["StartedAt"]).timestamp(),
+            restart_count=found["RestartCount"],
+            exit_code=state["ExitCode"],
+            labels=config["Labels"] or {},
+            mounts=tuple(mounts),
+            published_ports=frozenset(int(port.partition("/")[0]) for port in host.get("PortBindings") or ()),
+            groups=tuple(host.get("GroupAdd") or ()),
+            command=" ".join((*(config["Entrypoint"] or ()), *(config["Cmd"] or ()))),
+            environment={name: value for name, _, value in (one.partition("=") for one in config["Env"] or ())},
+        )
+
+    @property
+    def service(self) -> str:
+        return self.get_label("service")
+
+    @property
+    def is_held(self) -> bool:
+        """Whether it has a placeholder instead of the engine."""
+        return HOLD_MESSAGE in self.command
+
+    @property
+    def is_active(self) -> bool:
+        """Whether its own program is running, or is about to be restarted."""
+        return self.status in {"running", "restarting", "paused"} and not self.is_held
+
+    @property
+    def installs_at_startup(self) -> bool:
+        """Whether its command adds plugins or keystore entries to each new container."""
+        return re.search(r"-plugin\s+install|-keystore\s+add", self.command) is not None
+
+    def get_label(self, name: str) -> str:
+        return self.labels.get(LABEL + name, "")
+
+    def find_mount(self, path: str) -> Mount | None:
+        """Return the innermost mount that contains this path."""
+        around = (mount for mount in self.mounts if is_below(path, mount.target))
+        return max(around, key=lambda mount: len(mount.target), default=None)
+
+    def mask_secrets(self, text: str) -> str:
+        """Hide the passwords in its environment. Entrypoint scripts can print them."""
+        for name, value in self.environment.items():
+            if _SECRET_NAME.search(name) and len(value) >= _SECRET_LENGTH_MIN and not value.startswith("/"):
+                text = text.replace(value, "***")
+        return text
+
+
+def is_below(path: str, directory: str) -> bool:
+    """Return whether the path is the directory itself, or inside it."""
+    return PurePosixPath(path).is_relative_to(directory)

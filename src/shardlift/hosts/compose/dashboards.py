@@ -1,0 +1,104 @@
+"""Kibana and OpenSearch Dashboards in the same project. They need the engine's version, and cannot be rolled."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import posixpath
+import ssl
+from collections.abc import Sequence
+from contextlib import suppress
+from http import HTTPStatus
+
+import aiohttp
+
+from shardlift.engine.relay import RelayConnector
+from shardlift.errors import DriverError
+from shardlift.hosts.agent.node import now_s
+from shardlift.hosts.compose.container import Container
+from shardlift.hosts.compose.image_edits import split_image
+from shardlift.hosts.compose.project import Sources
+from shardlift.hosts.compose.services import Services
+from shardlift.model import EngineKind
+from shardlift.text.log_cause import cause_in
+from shardlift.text.printed import command
+
+_NAMES = {
+    EngineKind.ELASTICSEARCH: ("kibana", "kibana-oss", "kibana-wolfi"),
+    EngineKind.OPENSEARCH: ("opensearch-dashboards", "dashboards"),
+}
+_READY = frozenset({"available", "degraded", "green", "yellow"})
+_STOP_TIMEOUT_S, _REQUEST_TIMEOUT_S, _POLL_S = 60, 15, 1.0
+
+
+def list_dashboards(sources: Sources, engine: EngineKind) -> list[str]:
+    """Return the services that run Kibana or Dashboards, by the name of their image, build context or service."""
+    found = []
+    for service, resolved in sources.services.items():
+        image, context = split_image(resolved.get("image", ""))[0], resolved.get("build", {}).get("context", "")
+        if {posixpath.basename(image), posixpath.basename(context), service} & {*_NAMES[engine]}:
+            found.append(service)
+    return found
+
+
+async def stop_dashboards(services: Services, names: Sequence[str]) -> None:
+    """Stop those that are running, and record them, so that they are started again."""
+    running = [one.service for one in await services.docker.list_services() if one.service in names and one.is_active]
+    if running:
+        async with services.state.update() as state:
+            state.stopped.update(running)
+        await asyncio.gather(*(services.stop(service, _STOP_TIMEOUT_S) for service in set(running)))
+
+
+async def start_dashboards(services: Services, timeout_s: float) -> None:
+    """Start the recorded services. The first one migrates the saved objects, so each waits for the one before."""
+    for service in sorted((await services.state.read()).stopped):
+        await services.docker.recreate(service, start=True, stop_timeout_s=_STOP_TIMEOUT_S)
+        await _wait_until_ready(services, service, timeout_s)
+        async with services.state.update() as state:
+            state.stopped.discard(service)
+
+
+async def _wait_until_ready(services: Services, service: str, timeout_s: float) -> None:
+    """It keeps running after a timeout, because an interrupted migration blocks the next start."""
+    deadline_s, first = now_s() + timeout_s, await services.require(service)
+    while not await _is_ready(services, container := await services.require(service)):
+        crashed = container.status != "running" or container.restart_count > first.restart_count
+        if crashed or now_s() >= deadline_s:
+            problem = "has exited" if crashed else f"is not ready after {timeout_s:.0f} s"
+            raise DriverError(
+                f"the nodes are running, but {service} {problem}{cause_in(await services.read_log(container, 40))}",
+                remedy=f"see `{command('docker logs {}', container.name)}`, fix the cause, then retry",
+            )
+        await asyncio.sleep(_POLL_S)
+
+
+async def _is_ready(services: Services, container: Container) -> bool:
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE  # no credentials are sent
+    environment, timeout = container.environment, aiohttp.ClientTimeout(_REQUEST_TIMEOUT_S)
+    base = environment.get("SERVER_BASEPATH", "") if environment.get("SERVER_REWRITEBASEPATH") == "true" else ""
+    connector = RelayConnector(lambda _host, port: services.docker.connect(container.service, port), tls)
+    async with aiohttp.ClientSession(connector=connector, timeout=timeout) as session:
+        for port in await services.docker.list_ports(container):
+            for scheme in ("http", "https"):
+                with suppress(aiohttp.ClientError, OSError):
+                    url = f"{scheme}://localhost:{port}{base}/api/status"
+                    async with session.get(url, allow_redirects=False) as response:
+                        return is_ready_response(response.status, await response.read())
+    return False
+
+
+def is_ready_response(status: int, body: bytes) -> bool:
+    """Interpret `/api/status`. Until its migration has finished, the server responds with 503 to everything.
+
+    Dashboards responds with 200 in any later state, and with 401 if it requires credentials. A base path in its own
+    settings file gives 404.
+    """
+    if status != HTTPStatus.OK:
+        return status in {HTTPStatus.UNAUTHORIZED, HTTPStatus.NOT_FOUND}
+    try:
+        overall = json.loads(body)["status"]["overall"]
+        return (overall.get("level") or overall.get("state")) in _READY
+    except (ValueError, LookupError, TypeError, AttributeError):
+        return False

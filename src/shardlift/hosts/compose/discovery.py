@@ -1,0 +1,167 @@
+"""Finds a project and its nodes, from the containers that are running."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import ssl
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+
+from shardlift.errors import DriverError, UsageError
+from shardlift.hosts.at_once import on_each
+from shardlift.hosts.compose.container import LABEL, Container
+from shardlift.hosts.compose.docker import Docker, summarize_error
+from shardlift.hosts.ssh.commands import SshHost
+from shardlift.model.access import ComposeNode, ComposeProject
+from shardlift.text.readable import some
+
+_TIMEOUT_S = 60.0
+_HTTP_PORTS = range(9200, 9300)
+_OTHER_PRODUCTS = ("wazuh", "datanode", "graylog")  # they bundle an engine, and have versions of their own
+_BY_URL = "adopt the cluster by its URL without --compose, and upgrade it with --by-hand or --host-command"
+_PATH_OPTION = re.compile(r"-D(?:es|opensearch)\.path\.(home|conf)=(\S+)")
+# The lock files that the engine has open prove its data paths. In a container, only its own user can list them.
+_FIND_LOCKS = """users=$(id -u):$(id -g)
+test "$(id -u)" != 0 || users=$(stat -c %u:%g /proc/[0-9]* 2>/dev/null | sort -u)
+for user in $users; do
+    test "$(id -u)" = 0 && set -- chroot --userspec="$user" / || set --
+    "$@" sh -c 'ls -l /proc/[0-9]*/fd' 2>/dev/null | sed -n "s,^.* -> \\(/.*\\)/node\\.lock\\$,$user \\1,p"
+done"""
+
+
+async def discover_project(host: SshHost, requested: ComposeProject) -> ComposeProject:
+    """Return the project in the requested directory. Its nodes are by service. Raises UsageError or DriverError."""
+    docker, directory = await _open_docker(host, requested)
+    everything = await docker.list_containers(f"label={LABEL}oneoff=False", "status=running")
+    running = [one for one in everything if await _is_in(docker, one, directory)]
+    if not running:
+        raise UsageError(
+            f"no Compose project in {requested.directory} is running on {host.name}",
+            field="--compose",
+            value=requested.directory,
+            remedy="give the directory that `docker compose ls` shows, or start the project. Swarm stacks and "
+            "containers from `docker run` are not supported",
+        )
+    found = zip(running, await on_each(running, lambda one: probe_node(docker, one)), strict=True)
+    nodes = [(container, node) for container, node in found if node is not None]
+    _require_supported([container for container, _ in nodes], [node for _, node in nodes], requested.directory)
+    first = nodes[0][0]
+    files, env_files = list_label_files(first)
+    return replace(
+        docker.project,
+        directory=first.get_label("project.working_dir"),
+        name=first.get_label("project"),
+        files=files,
+        env_files=env_files,
+        nodes={node.service: node for _, node in sorted(nodes, key=lambda pair: pair[1].service)},
+    )
+
+
+def list_label_files(container: Container) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Return the Compose files and the `--env-file` options with which the container was created."""
+    files, env_files = (container.get_label(f"project.{name}") for name in ("config_files", "environment_file"))
+    return tuple(filter(None, files.split(","))), tuple(filter(None, env_files.split(",")))
+
+
+async def probe_node(docker: Docker, container: Container) -> ComposeNode | None:
+    """Return the node that a running container has, or None. A setup service can have the same image, but no node."""
+    processes = await docker.call(("docker", "top", container.id, "-o", "pid,args", "ww"))
+    paths = dict(_PATH_OPTION.findall(processes.stdout.decode(errors="replace")))
+    if "home" not in paths:
+        return None
+    argv = ("docker", "exec", container.id, "sh", "-c", _FIND_LOCKS)
+    output = (await docker.run(*argv, action=f"inspect the service {container.service}")).decode(errors="replace")
+    locks = re.findall(r"(?m)^(\d+:\d+) (/.*?)(?:/nodes/\d+)?$", output)
+    configured = container.environment.get("http.port", "")
+    listening = await docker.list_ports(container)
+    ports = [port for port in listening if (str(port) == configured if configured.isdecimal() else port in _HTTP_PORTS)]
+    if not locks or not ports:
+        raise DriverError(
+            f"the node in the service {container.service} is not listening on an HTTP port yet",
+            remedy="wait until it has started. For a port outside 9200 to 9299, set http.port in its environment",
+        )
+    config, data_paths = paths.get("conf", f"{paths['home']}/config"), tuple(sorted({path for _, path in locks}))
+    return ComposeNode(container.service, ports[0], paths["home"], config, data_paths, locks[0][0])
+
+
+async def detect_scheme(docker: Docker, service: str, port: int) -> str:
+    """Return `https` if the port speaks TLS. Sends no credentials. Raises OSError."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    reader, writer = await asyncio.open_connection(sock=await docker.connect(service, port))
+    outgoing = ssl.MemoryBIO()
+    try:
+        try:
+            context.wrap_bio(ssl.MemoryBIO(), outgoing).do_handshake()
+        except ssl.SSLWantReadError:
+            writer.write(outgoing.read() + b"\r\n\r\n")  # the empty line makes an HTTP server respond
+        async with asyncio.timeout(_TIMEOUT_S):
+            return "https" if await reader.read(1) in {b"\x15", b"\x16"} else "http"  # a TLS alert or handshake
+    except ConnectionResetError:
+        return "http"
+    finally:
+        writer.close()
+
+
+async def _open_docker(host: SshHost, requested: ComposeProject) -> tuple[Docker, str]:
+    """Return Docker, through sudo if the user lacks access, and the real path of the directory."""
+    info = ("docker", "info", "--format", "{{.ID}}")
+    direct = await host.run(info, timeout_s=_TIMEOUT_S)
+    project = replace(requested, sudo="permission denied" in (direct.stderr + direct.stdout.decode()).lower())
+    docker = Docker(host, project, retry_s=0)
+    docker_id = (await docker.run(*info, action="access Docker")).decode().strip()
+    options = await docker.call(("docker", "compose", "--help"))
+    if b"--dry-run" not in options.stdout:
+        raise UsageError(
+            f"`docker compose` on {host.name} is missing or too old: it has no --dry-run option",
+            field="--compose",
+            value=requested.directory,
+            remedy="install the Compose plugin 2.18 or later, and run `docker compose up -d` once with it",
+        )
+    real = await docker.call(("readlink", "-e", "--", requested.directory))
+    if real.code:
+        cause = summarize_error(real) if real.stderr else "no such directory"
+        raise UsageError(
+            f"{requested.directory} on {host.name}: {cause}",
+            field="--compose",
+            value=requested.directory,
+            remedy="give the directory of the Compose file",
+        )
+    return Docker(host, replace(project, docker_id=docker_id), retry_s=0), real.stdout.decode().removesuffix("\n")
+
+
+async def _is_in(docker: Docker, container: Container, requested: str) -> bool:
+    """Return whether the requested path is the container's project directory, or one of its Compose files."""
+    paths = (container.get_label("project.working_dir"), *list_label_files(container)[0])
+    if requested in paths:
+        return True
+    return requested in (await docker.call(("readlink", "-e", "--", *paths))).stdout.decode().splitlines()
+
+
+def _require_supported(containers: Sequence[Container], nodes: Sequence[ComposeNode], directory: str) -> None:
+    def refuse(reason: str, remedy: str) -> UsageError:
+        return UsageError(reason, field="--compose", value=directory, remedy=remedy)
+
+    if not nodes:
+        raise refuse(
+            f"no running service in {directory} has an Elasticsearch or OpenSearch node",
+            "start the node's service, and wait until it is listening",
+        )
+    if len(names := sorted({one.get_label("project") for one in containers})) > 1:
+        raise refuse(f"several projects run from {directory}: {some(names)}", "give each project its own directory")
+    if replicated := [name for name, count in Counter(node.service for node in nodes).items() if count > 1]:
+        raise refuse(
+            f"the service {some(replicated)} has several replicas, which Compose cannot upgrade one at a time",
+            "define one service for each node",
+        )
+    if any(one.get_label("version").startswith("1.") for one in containers):
+        raise refuse("Compose 1 has created these containers", "recreate them with `docker compose up -d`")
+    if bundled := [node.service for node in nodes if any(name in node.home for name in _OTHER_PRODUCTS)]:
+        raise refuse(f"the engine in {some(bundled)} is part of Wazuh or Graylog, which upgrade it themselves", _BY_URL)
+    if len({list_label_files(one) for one in containers}) > 1:
+        raise refuse(
+            "the nodes were created from different Compose files",
+            "run `docker compose up -d --force-recreate` once with all the files",
+        )

@@ -1,0 +1,210 @@
+"""Runs `docker` and `docker compose` on the host of a project."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import socket
+from collections.abc import Mapping, Sequence
+from errno import ECONNREFUSED, EHOSTUNREACH
+from typing import Any
+
+from shardlift.errors import DriverError
+from shardlift.hosts.agent.node import now_s
+from shardlift.hosts.compose.container import LABEL, Container
+from shardlift.hosts.configuration.change import shown
+from shardlift.hosts.protocol import Completed, HostUnreachableError
+from shardlift.hosts.ssh.commands import SshHost
+from shardlift.model.access import ComposeProject
+
+LONG_TIMEOUT_S = 3600.0
+_TIMEOUT_S = 120.0
+_RETRY_PAUSE_S = 1.0
+_ERROR_LINES, _ERROR_LENGTH = 3, 500
+_DAEMON_DOWN = re.compile(
+    r"(?i)(cannot|failed to) connect to the docker|error during connect|docker\.sock.{0,200}(EOF|reset)"
+)
+_WARNING = re.compile(r"level=warning|^WARN")  # about unset variables, whose names can be fragments of a password
+# A variable of Shardlift's own environment would override the project's .env file.
+_COMPOSE = r"""cd -- "$1" && shift || exit
+for name in $(env | sed -n 's/^\([A-Za-z_][A-Za-z0-9_]*\)=.*/\1/p'); do
+    case $name in PATH | HOME | PWD | USER | XDG_RUNTIME_DIR | SSH_AUTH_SOCK | DOCKER_*) ;; *) unset "$name" ;; esac
+done
+exec env "$@"
+"""
+# Compose would die of SIGPIPE in the middle of a change if Shardlift were killed. The next change waits for the lock.
+_DETACHED = """exec 9<"$1" && shift && flock 9 || exit
+output=$("$@" 2>&1 9<&-) || { printf '%s\\n' "$output" >&2 && exit 1; }
+"""
+_LIST = 'ids=$(docker ps --all --quiet "$@") && { test -z "$ids" && echo [] || docker inspect $ids; }'
+_EXEC = 'id=$(docker ps --quiet --latest "$@") && exec docker exec -i "$id" bash -c "$RELAY" relay "$PORT"'
+_READY = b"shardlift-relay\n"
+# A starting engine gets a second to listen, so that polling it costs few processes. The script reaps its children,
+# because an engine that is process 1 would not.
+_RELAY = r"""exec 2>/dev/null 4<&0
+for attempt in {1..10}; do
+    for host in 127.0.0.1 "$HOSTNAME"; do exec 3<>"/dev/tcp/$host/$1" && break 2; done
+    test "$attempt" != 10 && ! grep -qa Shardlift /proc/1/cmdline && sleep 0.1 || exit
+done
+echo shardlift-relay
+cat <&4 >&3 & up=$!
+cat <&3 & down=$!
+while kill -0 $up && kill -0 $down; do wait -n || sleep 0.2; done
+kill $up $down
+wait"""
+
+
+class Docker:
+    """The Docker engine of one project. All methods raise DriverError.
+
+    Every command is safe to repeat. If the host or Docker is unreachable, it is retried for `retry_s` seconds.
+    """
+
+    def __init__(self, host: SshHost, project: ComposeProject, *, retry_s: float = 60.0) -> None:
+        self.host = host
+        self.project = project
+        self._retry_s = retry_s
+        self._is_verified = not project.docker_id
+
+    async def call(self, argv: Sequence[str], *, stdin: bytes = b"", timeout_s: float = _TIMEOUT_S) -> Completed:
+        """Run a command with access to Docker, and return its result."""
+        deadline_s = now_s() + self._retry_s
+        while True:
+            try:
+                await self._verify_engine()
+                return await self._call_once(argv, stdin, timeout_s)
+            except HostUnreachableError:
+                if now_s() >= deadline_s:
+                    raise
+            await asyncio.sleep(_RETRY_PAUSE_S)
+
+    async def run(self, *argv: str, action: str, stdin: bytes = b"", timeout_s: float = _TIMEOUT_S) -> bytes:
+        """Return the output of a command that must succeed. `action` completes "cannot ..." in the error."""
+        result = await self.call(argv, stdin=stdin, timeout_s=timeout_s)
+        if result.code:
+            raise DriverError(
+                f"{self.host.name}: cannot {action}: {summarize_error(result)}", remedy="fix the cause, then retry"
+            )
+        return result.stdout
+
+    def compose(self, *arguments: str, variables: Mapping[str, str] | None = None) -> tuple[str, ...]:
+        """Return a Compose command that reads the same files as the user's own."""
+        project = self.project
+        files = [word for file in project.files for word in ("--file", file)]
+        files += [word for file in project.env_files for word in ("--env-file", file)]
+        options = ("--ansi", "never", "--project-name", project.name, "--project-directory", project.directory)
+        overrides = (f"{name}={value}" for name, value in (variables or {}).items())
+        return ("sh", "-c", _COMPOSE, "compose", project.directory, *overrides, "docker", "compose", *options, *files,
+                *arguments)  # fmt: skip
+
+    async def recreate(self, *services: str, start: bool, stop_timeout_s: int = 0) -> None:
+        """Bring the containers of these services in line with the files. Anonymous volumes are kept."""
+        how = ("--detach" if start else "--no-start", "--no-deps", "--no-build", "--pull", "missing")
+        up = self.compose("up", *how, "--timeout", str(stop_timeout_s), *services)
+        detached = ("sh", "-c", _DETACHED, "detached", self.project.directory, *up)
+        await self.run(*detached, action=f"recreate {', '.join(services)}", timeout_s=LONG_TIMEOUT_S)
+
+    async def run_model(self, name: str, model: Mapping[str, Any], *arguments: str, action: str) -> None:
+        """Run a Compose command on a resolved model. It can contain passwords, so it goes through standard input."""
+        options = ("--ansi", "never", "--project-name", name, "--project-directory", self.project.directory)
+        argv = ("docker", "compose", *options, "--env-file", "/dev/null", "--file", "-", *arguments)
+        await self.run(*argv, action=action, stdin=json.dumps(model).encode(), timeout_s=LONG_TIMEOUT_S)
+
+    async def list_containers(self, *filters: str) -> tuple[Container, ...]:
+        """Return all containers that match Docker's filters, newest first."""
+        argv = ("sh", "-c", _LIST, "process", *(f"--filter={one}" for one in filters))
+        result = await self.call(argv)
+        if "no such object" in result.stderr.lower():  # it was removed between the two commands
+            return await self.list_containers(*filters)
+        if result.code:
+            raise DriverError(
+                f"{self.host.name}: cannot list containers: {summarize_error(result)}",
+                remedy="fix the cause, then retry",
+            )
+        return tuple(map(Container.parse, json.loads(result.stdout)))
+
+    async def list_services(self, service: str = "") -> tuple[Container, ...]:
+        """Return the containers of the project, or of one of its services."""
+        return await self.list_containers(*self._filters(service))
+
+    async def find_image(self, image: str) -> str | None:
+        """Return the ID of a local image, or None."""
+        result = await self.call(("docker", "image", "inspect", "--format", "{{.Id}}", image))
+        if result.code and "no such" not in result.stderr.lower():
+            raise DriverError(
+                f"{self.host.name}: cannot inspect the image {image}: {summarize_error(result)}",
+                remedy="fix the cause, then retry",
+            )
+        return None if result.code else result.stdout.decode().strip()
+
+    async def pull(
+        self, image: str, remedy: str = "check the tag and the registry, or load the image yourself"
+    ) -> None:
+        """Pull the image unless it is present."""
+        if await self.find_image(image) is None:
+            result = await self.call(("docker", "pull", "--quiet", image), timeout_s=LONG_TIMEOUT_S)
+            if result.code:
+                raise DriverError(f"{self.host.name}: cannot pull {image}: {summarize_error(result)}", remedy=remedy)
+
+    async def connect(self, service: str, port: int) -> socket.socket:
+        """Open a TCP connection inside a service's container. Implements `Relay`, and so raises OSError."""
+        service = next((one.service for one in self.project.nodes.values() if one.service.lower() == service), service)
+        filters = (f"--filter={one}" for one in (*self._filters(service), "status=running"))
+        argv = ("env", f"RELAY={_RELAY}", f"PORT={port}", "sh", "-c", _EXEC, "relay", *filters)
+        try:
+            await self._verify_engine()
+            channel = await self.host.open_stream(argv, root=self.project.sudo)
+        except DriverError as error:
+            raise OSError(EHOSTUNREACH, error.message) from None
+        try:
+            received = b""
+            while not received.endswith(_READY):  # a login shell may print something first
+                if not (part := await asyncio.get_running_loop().sock_recv(channel, 1024)):
+                    raise ConnectionRefusedError(ECONNREFUSED, f"nothing listens on port {port} in {service}")  # noqa: TRY301
+                received = received[-len(_READY) :] + part
+        except BaseException:
+            channel.close()
+            raise
+        return channel
+
+    async def list_ports(self, container: Container) -> list[int]:
+        """Return the TCP ports on which the container listens, without that of Docker's DNS server."""
+        tables = await self.call(("docker", "exec", container.id, "cat", "/proc/net/tcp", "/proc/net/tcp6"))
+        listening = re.findall(r"(?m)^ *\d+: (\w+):(\w{4}) \w+:0000 0A ", tables.stdout.decode(errors="replace"))
+        return sorted({int(port, 16) for address, port in listening if address != "0B00007F"})
+
+    def _filters(self, service: str) -> tuple[str, ...]:
+        labels = {"project": self.project.name, "oneoff": "False", "service": service}
+        return tuple(f"label={LABEL}{name}={value}" for name, value in labels.items() if value)
+
+    async def _verify_engine(self) -> None:
+        """A different DOCKER_HOST or context could lead to another project of the same name."""
+        if self._is_verified:
+            return
+        result = await self._call_once(("docker", "info", "--format", "{{.ID}}"), b"", _TIMEOUT_S)
+        found = result.stdout.decode().strip()
+        if found != self.project.docker_id:
+            raise DriverError(
+                f"{self.host.name}: this is not the Docker engine on which the project was adopted"
+                if found
+                else f"{self.host.name}: cannot access Docker: {summarize_error(result)}",
+                remedy="check DOCKER_HOST and the Docker context of Shardlift's user, or adopt the project again",
+            )
+        self._is_verified = True
+
+    async def _call_once(self, argv: Sequence[str], stdin: bytes, timeout_s: float) -> Completed:
+        run = self.host.as_root if self.project.sudo else self.host.run
+        result = await run(argv, stdin=stdin, timeout_s=timeout_s)
+        if _DAEMON_DOWN.search(result.stderr):
+            raise HostUnreachableError(
+                f"{self.host.name}: Docker is not responding: {summarize_error(result)}",
+                remedy="start Docker, then retry",
+            )
+        return result
+
+
+def summarize_error(result: Completed) -> str:
+    """Return the last lines of a failed command's error output, without passwords."""
+    lines = [line.strip() for line in result.stderr.splitlines() if line.strip() and not _WARNING.search(line)]
+    return "; ".join(map(shown, lines[-_ERROR_LINES:]))[-_ERROR_LENGTH:] or f"exit code {result.code}"

@@ -1,0 +1,284 @@
+"""The driver for a Compose project. Between its stop and its start, a node that changes is on hold."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+
+from shardlift.errors import DriverError
+from shardlift.hosts.compose import checks, dashboards
+from shardlift.hosts.compose.comparison import ComposeSandbox
+from shardlift.hosts.compose.file_edit import FileEdit
+from shardlift.hosts.compose.helper import PULL_REMEDY
+from shardlift.hosts.compose.inspection import ComposeInspection
+from shardlift.hosts.compose.sandbox import NodeCopy
+from shardlift.hosts.compose.services import Services
+from shardlift.hosts.compose.settings_edits import SettingsChange, remove_bootstrap_variables
+from shardlift.hosts.compose.state import ServicePlan, Upgrade
+from shardlift.hosts.compose.switching import finalize_files, switch_back, switch_forward
+from shardlift.hosts.configuration.moved_settings import without_bootstrap
+from shardlift.hosts.protocol import Backup, CannotRevertError, ProcessSeen, Restored, Revertible, Sandbox, Stopped
+from shardlift.hosts.ssh.scripts import forget_script, run_script
+from shardlift.images.catalogue import Catalogue
+from shardlift.model import Image, Node, PluginSeen, Severity
+from shardlift.system.program import Ended
+
+_REVERT_STOP_S = 60.0
+
+
+class ComposeDriver(ComposeInspection, Revertible):
+    """Rolling tasks, reverts and rejections. `ComposeKeeper` adds the rollback."""
+
+    def __init__(self, services: Services, nodes: Collection[Node], catalogue: Catalogue) -> None:
+        super().__init__(services, nodes, catalogue)
+        self._restart_counts: dict[str, int] = {}  # of the containers that this run has started
+        self._has_planned = False
+
+    async def process(self, node: Node) -> ProcessSeen | None:
+        """Between two crashes, Docker reports a container as running. So one that has restarted counts as ended."""
+        container = await self._services.find(self._get_place(node).service)
+        if container is None or not container.is_active or not container.pid:
+            return None
+        if container.restart_count > self._restart_counts.get(container.id, container.restart_count):
+            return None
+        return ProcessSeen(container.pid, container.started_at_s)
+
+    async def log_tail(self, node: Node, lines: int = 40) -> tuple[str, ...]:
+        container = await self._services.find(self._get_place(node).service)
+        return () if container is None else await self._services.read_log(container, lines)
+
+    def sandbox(self, node: Node, *, key: str) -> Sandbox:
+        del key
+        place = self._get_place(node)
+
+        async def stage(image: Image) -> ServicePlan:
+            await self._stage(await self._plan(image))
+            upgrade = await self._plan(image)  # with the image present, it includes mounted JVM options
+            assert upgrade is not None, "the sandbox has compared the releases"
+            return upgrade.nodes[place.service]
+
+        return ComposeSandbox(self._services, place, str(self._get_release(node).engine), stage)
+
+    async def check_installation(self, node: Node, image: Image, *, key: str) -> None:
+        """Record the plan, stage its images, and repeat the checks: the files may have changed since the request."""
+        services, place = self._services, self._get_place(node)
+        async with services.planning:
+            if not self._has_planned:
+                await self._record_plan(image, key)
+                self._has_planned = True
+        sources, version = await services.project.load(), str(self._get_release(node).version)
+        async for finding in checks.check_node(services, sources, place, version):
+            if finding.severity is Severity.BLOCK and not (await services.state.read()).is_switched(place.service):
+                raise DriverError(
+                    f"{node.name}: {finding.reason} ({finding.evidence})", remedy=f"{finding.remedy}; then retry"
+                )
+        if (plan := (await services.state.read()).find_plan(place.service)) is not None:
+            await services.project.rewrite(apply=plan.edits, dry_run=True)
+
+    async def _record_plan(self, image: Image, key: str) -> None:
+        """Plan again as long as nothing has been switched, because the user may have edited the files."""
+        upgrade = (await self._services.state.read()).upgrade
+        if upgrade is not None and upgrade.key == key and upgrade.switched:
+            await self._stage(upgrade)
+            return
+        await self._stage(await self._plan(image))
+        if (upgrade := await self._plan(image, key)) is not None:
+            for finding in await self._check_images(upgrade, image):
+                if finding.severity is Severity.BLOCK:
+                    raise DriverError(f"{finding.reason} ({finding.evidence})", remedy=finding.remedy)
+            async with self._services.state.update() as state:
+                state.upgrade = upgrade
+
+    async def confirm_data_paths(self, node: Node, *, key: str, node_id: str) -> None:
+        del node_id  # the paths are those of the running engine, and a new container must have the same volumes
+        await (await self._services.open_helper(self._get_place(node))).call("data-paths", key)
+
+    async def stop_dashboards(self) -> None:
+        if (upgrade := (await self._services.state.read()).upgrade) is not None and upgrade.dashboards:
+            await dashboards.stop_dashboards(self._services, list(upgrade.dashboards))
+
+    async def stop(self, node: Node, *, timeout_s: float) -> Stopped:
+        return await self._services.stop(self._get_place(node).service, timeout_s)
+
+    async def start(self, node: Node, *, bootstrap: tuple[str, ...] = ()) -> ProcessSeen:
+        del bootstrap
+        container = await self._services.start(self._get_place(node))
+        self._restart_counts[container.id] = container.restart_count
+        state = await self._services.state.read()
+        if state.stopped and not state.incomplete and not (state.upgrade and state.upgrade.switched):
+            with suppress(DriverError):  # after a failure, no later sub-step would start them
+                await self._services.docker.recreate(*state.stopped, start=True)
+        return ProcessSeen(container.pid, container.started_at_s)
+
+    async def backup(self, node: Node, *, key: str) -> Backup:
+        """Only a mounted configuration directory needs one. The check has reported plugins that the target lacks."""
+        services, place = self._services, self._get_place(node)
+        saved = await (await services.open_helper(place)).ask("backup", key, timeout_s=300)
+        plan = (await services.state.read()).find_plan(place.service)
+        plugins = await self.plugins(node)
+        for image in (plan.old_image_id, plan.staged) if plan else ():
+            names = (await services.images.read_contents(image, place.home)).plugins
+            plugins = tuple(plugin for plugin in plugins if plugin.name in names)
+        return Backup(saved.text("digest"), saved.texts("file"), plugins)
+
+    async def current_image(self, node: Node) -> str | None:
+        state, service = await self._services.state.read(), self._get_place(node).service
+        if service in state.incomplete:
+            return None
+        if state.upgrade is None or service not in state.upgrade.nodes:
+            return node.image_id
+        return state.upgrade.release if state.is_switched(service) else state.upgrade.nodes[service].old_release
+
+    async def switch(self, node: Node, image: Image, *, key: str, fresh_data: bool) -> bool:
+        services, place = self._services, self._get_place(node)
+        helper = services.make_helper(place, await services.hold(place))
+        if fresh_data:
+            await self._remove_bootstrap(node)
+            await helper.call("empty", key)
+        if self._has_release(node, image):
+            return fresh_data
+        state = await services.state.read()
+        if state.upgrade is None or state.upgrade.key != key:
+            raise DriverError("the record of this upgrade is missing on the Docker host", remedy="start a new upgrade")
+        if place.service not in {*state.upgrade.fingerprints, *state.kept}:
+            fingerprint = await helper.call("fingerprint", key)
+            async with services.state.update() as current:
+                (current.upgrade or state.upgrade).fingerprints[place.service] = fingerprint
+        await switch_forward(services, place.service)
+        return not state.is_switched(place.service)
+
+    async def restore(self, node: Node, image: Image, *, key: str, zone: str | None = None) -> Restored:
+        """Only report. `switch` has changed the image and the settings together."""
+        del zone
+        upgrade = (await self._services.state.read()).upgrade
+        if upgrade is None or upgrade.key != key or self._has_release(node, image):
+            return Restored(already=False, translated=(), kept=())
+        plan = upgrade.nodes[self._get_place(node).service]
+        return Restored(
+            already=False, translated=plan.settings.notes, kept=(), diffs=tuple(one.diff for one in plan.edits)
+        )
+
+    async def plugins(self, node: Node) -> tuple[PluginSeen, ...]:
+        services, place = self._services, self._get_place(node)
+        state = await services.state.read()
+        if (plan := state.find_plan(place.service)) is None:
+            image = (await services.require(place.service)).image_id
+        else:
+            image = plan.staged if state.is_switched(place.service) else plan.old_image_id
+        contents = await services.images.read_contents(image, place.home)
+        return tuple(PluginSeen(name, contents.release.partition(":")[2]) for name in contents.plugins)
+
+    async def run_script(
+        self, node: Node, script: bytes, *, key: str, environment: Mapping[str, str], timeout_s: float
+    ) -> Ended:
+        """The script runs on the Docker host."""
+        agent, key = await self._services.open_helper(self._get_place(node)), f"{key}-{node.id}"
+        return await run_script(agent, node.name, script, key=key, environment=environment, timeout_s=timeout_s)
+
+    async def discard(self, node: Node, *, key: str) -> None:
+        place = self._get_place(node)
+        helper = await self._services.open_helper(place)
+        self._restart_counts.pop(helper.container.id, None)
+        await forget_script(helper, f"{key}-{node.id}")
+        if await self._services.docker.find_image(helper.image):  # a restart works without it
+            await helper.call("discard", key)
+        async with self._services.state.update() as state:
+            state.data_sources.pop(place.service, None)
+
+    async def finish_installation(self, *, key: str, timeout_s: float) -> None:
+        services = self._services
+        upgrade = (await services.state.read()).upgrade
+        switched = upgrade.switched & upgrade.nodes.keys() if upgrade else set()
+        if upgrade is not None and upgrade.key == key and switched == upgrade.nodes.keys():
+            await self._stage(upgrade)
+            await dashboards.stop_dashboards(services, sorted(upgrade.dashboards.keys() - upgrade.switched))
+            for service in upgrade.dashboards:
+                await switch_forward(services, service)
+            await finalize_files(services)
+        elif switched:
+            return
+        await dashboards.start_dashboards(services, timeout_s)
+
+    async def revert(self, node: Node, *, key: str) -> str:
+        """Restore the old image, unless the new version has already written the node's metadata."""
+        services, place = self._services, self._get_place(node)
+        upgrade = await self._require_upgrade(key)
+        await self.stop(node, timeout_s=_REVERT_STOP_S)
+        helper, before = await services.open_helper(place), upgrade.fingerprints.get(place.service)
+        if place.service in upgrade.switched and before != await helper.call("fingerprint", key):
+            raise CannotRevertError("the new version has already upgraded its data")
+        helper = services.make_helper(place, await services.hold(place))
+        await helper.call("restore", key)
+        await switch_back(services, place.service)
+        await self.start(node)
+        release = self._get_release(node)
+        return f"{release.engine}:{release.version}"
+
+    async def prepare_return(self, node: Node, image: Image, *, upgrade: str) -> None:
+        del image
+        services, service = self._services, self._get_place(node).service
+        plan = (await self._require_upgrade(upgrade)).nodes[service]
+        await services.docker.pull(services.helper_image, PULL_REMEDY)
+        await services.images.require_old(plan.old_image, plan.old_image_id)
+        await services.project.rewrite(apply=plan.edits, dry_run=True)
+        await self._plan_bootstrap_removal(node)
+
+    async def take_back(self, node: Node, image: Image, *, key: str, upgrade: str) -> Restored:
+        del image
+        services, place = self._services, self._get_place(node)
+        helper = services.make_helper(place, await services.hold(place))
+        async with services.state.update() as state:
+            state.incomplete.add(place.service)
+        await helper.call("restore", upgrade)
+        await switch_back(services, place.service)
+        removed = await self._remove_bootstrap(node)
+        await helper.call("empty", key)
+        async with services.state.update() as state:
+            state.incomplete.discard(place.service)
+        return Restored(already=False, translated=(), kept=(), diffs=tuple(edit.diff for edit in removed))
+
+    async def tidy(self, *, key: str, hosts: Collection[str] = ()) -> None:
+        """Pulled images stay, like those that the user pulls."""
+        del hosts
+        services = self._services
+        await NodeCopy(services, self._get_place(self._nodes[0])).remove()
+        state = await services.state.read()
+        if key != "no-task":
+            for place in services.docker.project.nodes.values():
+                container = await services.find(place.service)
+                if container is not None and container.find_mount(place.config):
+                    await services.make_helper(place, container).call("tidy", key)
+            if state.stopped and not state.incomplete:
+                await services.docker.recreate(*state.stopped, start=True)
+            async with services.state.update() as state:
+                state.stopped = state.stopped if state.incomplete else set()
+                if state.upgrade is not None and state.upgrade.key == key and not state.kept:
+                    state.upgrade = None
+                for container in await services.docker.list_services():
+                    if container.is_active:
+                        state.data_sources.pop(container.service, None)
+        if state.upgrade is None:
+            await services.images.remove_staged()
+
+    async def _require_upgrade(self, key: str) -> Upgrade:
+        upgrade = (await self._services.state.read()).upgrade
+        if upgrade is None or upgrade.key != key:
+            raise CannotRevertError(
+                "the record of the upgrade is missing on the Docker host",
+                remedy=f"restore {self._services.state.path}, if you have a copy",
+            )
+        return upgrade
+
+    async def _plan_bootstrap_removal(self, node: Node) -> SettingsChange:
+        services, place = self._services, self._get_place(node)
+        container, name = await services.require(place.service), f"{self._get_release(node).engine}.yml"
+        own = await services.read_file(container, f"{place.config}/{name}") or b""
+        change = remove_bootstrap_variables(await services.project.load(), place.service)
+        return change.with_file(container, place.config, name, own, without_bootstrap(own, name))
+
+    async def _remove_bootstrap(self, node: Node) -> tuple[FileEdit, ...]:
+        """With a list of initial masters, an emptied node could form a cluster of its own."""
+        async with self._services.editing:
+            edits = (await self._plan_bootstrap_removal(node)).edits
+            await self._services.project.rewrite(apply=edits)
+        return edits

@@ -1,0 +1,115 @@
+"""Edits of a user's file that can be applied and undone in any order, while other lines change. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from difflib import SequenceMatcher, unified_diff
+
+from shardlift.errors import DriverError
+from shardlift.hosts.configuration.change import shown
+
+
+class EditConflictError(DriverError):
+    """Someone has edited a line that Shardlift must change."""
+
+
+@dataclass(frozen=True, slots=True)
+class File:
+    """A file on the host. With a `volume`, `path` is relative to that volume or bind mount, and empty for the mount."""
+
+    path: str
+    volume: str = ""
+
+    def __str__(self) -> str:
+        return "/".join(filter(None, (self.volume, self.path)))
+
+
+@dataclass(frozen=True, slots=True)
+class FileEdit:
+    """The whole text of a file before and after one change."""
+
+    file: File
+    before: str = field(repr=False)
+    after: str = field(repr=False)
+
+    @property
+    def diff(self) -> str:
+        """The changed lines, without context: a neighbouring line could have a password under any name."""
+        before, after = shown(self.before).splitlines(), shown(self.after).splitlines()
+        return "\n".join(unified_diff(before, after, str(self.file), f"{self.file} (new)", n=0, lineterm=""))
+
+    def apply(self, text: str) -> str:
+        """Return the text with this change. Raises EditConflictError."""
+        return self._convert(text, forward=True)
+
+    def undo(self, text: str) -> str:
+        """Return the text without this change. Lines that someone has edited since stay as they are."""
+        return self._convert(text, forward=False)
+
+    def _convert(self, text: str, *, forward: bool) -> str:
+        if text in {self.before, self.after}:
+            return self.after if forward else self.before
+        before, after, lines = _split(self.before), _split(self.after), _split(text)
+        positions = {old + offset: new + offset for old, new, size in _match(before, lines) for offset in range(size)}
+        for start, end, new in reversed(list(_find_hunks(before, after))):
+            # The hunk lies between the nearest lines that are still as they were.
+            low = next((positions[at] + 1 for at in reversed(range(start)) if at in positions), 0)
+            high = next((positions[at] for at in range(end, len(before)) if at in positions), len(lines))
+            source, target = (before[start:end], new) if forward else (new, before[start:end])
+            if source and (found := _find(lines, source, low, high)) is not None:
+                lines[found : found + len(source)] = target
+            elif target and _find(lines, target, low, high) is None:
+                if not source:
+                    lines[low:low] = target
+                elif forward:
+                    raise EditConflictError(
+                        f"line {start + 1} of {self.file} was edited after Shardlift planned its change",
+                        remedy=f"set it back to `{shown(source[0]).strip()}`, then retry",
+                    )
+        joined = "".join(lines)
+        return joined if text.endswith("\n") else joined.removesuffix(line_ending(text))
+
+
+def line_ending(text: str) -> str:
+    return "\r\n" if "\r\n" in text else "\n"
+
+
+def _split(text: str) -> list[str]:
+    """Return the lines with their endings. The last one gets one if it has none."""
+    whole = text if text.endswith("\n") else text + line_ending(text)
+    return [f"{line}\n" for line in whole.split("\n")[:-1]]
+
+
+def _qualify(lines: Sequence[str]) -> list[tuple[str, ...]]:
+    """Prefix each line with the keys that enclose it, so that equal lines of different services never match."""
+    parents: dict[int, str] = {}
+    qualified = []
+    for line in lines:
+        content = line.lstrip(" ")
+        if not content.strip() or content.startswith("#"):
+            qualified.append((*list(parents.values())[:2], line))
+            continue
+        indent = len(line) - len(content)
+        parents = {depth: key for depth, key in parents.items() if depth < indent}
+        qualified.append((*parents.values(), line))
+        parents[indent] = content.partition(":")[0]
+    return qualified
+
+
+def _match(first: Sequence[str], second: Sequence[str]) -> list[tuple[int, int, int]]:
+    blocks = SequenceMatcher(None, _qualify(first), _qualify(second), autojunk=False).get_matching_blocks()
+    return [(block.a, block.b, block.size) for block in blocks]
+
+
+def _find_hunks(before: list[str], after: list[str]) -> Iterator[tuple[int, int, list[str]]]:
+    """Yield the range of each change in `before`, and its new lines."""
+    old_end = new_end = 0
+    for old, new, size in _match(before, after):
+        if (old, new) != (old_end, new_end):
+            yield old_end, old, after[new_end:new]
+        old_end, new_end = old + size, new + size
+
+
+def _find(lines: list[str], wanted: list[str], low: int, high: int) -> int | None:
+    return next((at for at in range(low, high - len(wanted) + 1) if lines[at : at + len(wanted)] == wanted), None)

@@ -1,0 +1,73 @@
+"""Runs the host agent's data verbs in a helper container that has the mounts of a node."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from shardlift.hosts.agent.node import NodeAgent, joined
+from shardlift.hosts.compose.container import Container
+from shardlift.hosts.compose.docker import LONG_TIMEOUT_S, Docker
+from shardlift.hosts.protocol import Completed
+from shardlift.model.access import ComposeNode
+
+PARTS = ("files", "data_entries", "restore_configuration", "kept", "metadata", "ask", "container")
+PULL_REMEDY = "load that image, or set SHARDLIFT_HELPER_IMAGE to a Debian image in your own registry"
+# With the host's process namespace, /proc/locks shows the lock of a running engine.
+_OPTIONS = ("--network=none", "--cap-drop=ALL", "--security-opt=no-new-privileges", "--security-opt=label=disable")
+_SAVE_IMAGE = 'image=$1 && shift && docker save "$image" | "$@"'
+_LOAD_IMAGE = '"$@" | docker load --quiet'
+
+
+class Helper(NodeAgent):
+    """Calls the verbs of `shell/container.sh` as the engine's own user. Each call starts a container."""
+
+    def __init__(self, docker: Docker, image: str, node: ComposeNode, container: Container) -> None:
+        super().__init__(docker.host)
+        self._docker = docker
+        self.image = image
+        self._node = node
+        self.container = container
+
+    def build_options(self) -> tuple[str, ...]:
+        """Return the options of `docker run` that the verbs need, except mounts."""
+        node, container = self._node, self.container
+        variables = {
+            "DATA": "\n".join(node.data_paths),
+            "CONFIG": node.config if container.find_mount(node.config) else "",
+            "IMAGE_ID": container.image_id,
+        }
+        groups = (f"--group-add={group}" for group in container.groups)
+        return f"--user={node.user}", *groups, *(f"--env={name}={value}" for name, value in variables.items())
+
+    async def call(self, verb: str, *arguments: str) -> str:
+        """Run a verb, and return its `result` line."""
+        return (await self.ask(verb, *arguments, timeout_s=LONG_TIMEOUT_S)).text("result")
+
+    async def save_image(self, key: str, image_id: str) -> str:
+        """Add an image to the rollback data, and return the digest of the archive."""
+        argv = (
+            "bash",
+            "-o",
+            "pipefail",
+            "-c",
+            _SAVE_IMAGE,
+            "save",
+            image_id,
+            *self._build_command(("store-image", key)),
+        )
+        return self._checked(await self._docker.call(argv, timeout_s=LONG_TIMEOUT_S)).decode().strip()
+
+    async def load_image(self, key: str, digest: str) -> None:
+        argv = ("bash", "-o", "pipefail", "-c", _LOAD_IMAGE, "load", *self._build_command(("print-image", key, digest)))
+        self._checked(await self._docker.call(argv, timeout_s=LONG_TIMEOUT_S))
+
+    async def _run(self, words: Sequence[str], stdin: bytes, timeout_s: float) -> Completed:
+        return await self._docker.call(self._build_command(words), stdin=stdin, timeout_s=timeout_s)
+
+    def _build_command(self, words: Sequence[str]) -> tuple[str, ...]:
+        run = ("docker", "run", "--rm", "--interactive", "--log-driver=none", "--pid=host", *_OPTIONS)
+        return *run, f"--volumes-from={self.container.id}", *self.build_options(), self.image, *build_program(*words)
+
+
+def build_program(*words: str) -> tuple[str, ...]:
+    return "sh", "-c", joined(*PARTS).decode(), "shardlift-host", *words

@@ -1,0 +1,92 @@
+"""Pulls or builds the image of a service, and reads what an image contains."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Any
+
+from shardlift.errors import DriverError
+from shardlift.hosts.compose.docker import LONG_TIMEOUT_S, Docker
+from shardlift.hosts.compose.image_edits import ImageChange
+from shardlift.hosts.compose.project import Model
+
+_ENGINE_JAR = re.compile(r"(?m)^lib/(elasticsearch|opensearch)-(\d+\.\d+\.\d+)(?:-SNAPSHOT)?\.jar$")
+_RUN = ("docker", "run", "--rm", "--network=none", "--no-healthcheck", "--entrypoint=sh")
+
+
+@dataclass(frozen=True, slots=True)
+class ImageContents:
+    """`release`: such as `opensearch:3.5.0`, or empty if the image has no engine."""
+
+    release: str
+    plugins: tuple[str, ...]
+    modules: tuple[str, ...]
+
+
+class Images:
+    """The images of one project."""
+
+    def __init__(self, docker: Docker) -> None:
+        self._docker = docker
+        self._contents: dict[str, ImageContents] = {}
+
+    def name_staged(self, service: str, version: str) -> str:
+        """Return the name of a built image before the switch. Under its usual name, `up -d` would start it too soon."""
+        name = re.sub(r"[^a-z0-9]+", "-", f"{self._docker.project.name}-{service}".lower()).strip("-")
+        return f"shardlift-staged/{name}:{version}"
+
+    async def stage(self, model: Model, service: str, change: ImageChange, staged: str) -> None:
+        """Pull or build the new image, unless it is present."""
+        if not change.builds:
+            await self._docker.pull(staged)
+        elif await self._docker.find_image(staged) is None:
+            changed = change.apply_to(model["services"][service])
+            build = {key: value for key, value in changed["build"].items() if key not in {"tags", "cache_to"}}
+            alone: dict[str, Any] = {key: changed[key] for key in ("platform",) if key in changed}
+            own = {
+                "services": {service: alone | {"image": staged, "build": build}},
+                "secrets": model.get("secrets", {}),
+            }
+            await self._docker.run_model("shardlift-staged", own, "build", action=f"build the image of {service}")
+
+    async def read_contents(self, image: str, home: str) -> ImageContents:
+        image_id = await self._docker.find_image(image)
+        if image_id is None:
+            raise DriverError(f"the image {image} is gone", remedy="pull or build it again, then retry")
+        if image_id not in self._contents:
+            script = 'cd "$1" && printf "%s\\n" lib/*.jar plugins/*/ modules/*/; :'
+            output = await self._docker.run(*_RUN, image_id, "-c", script, "sh", home, action=f"inspect {image}")
+            names = output.decode(errors="replace")
+            engine = _ENGINE_JAR.search(names)
+            plugins, modules = (tuple(re.findall(rf"(?m)^{one}/([^*\n]+)/$", names)) for one in ("plugins", "modules"))
+            self._contents[image_id] = ImageContents(f"{engine[1]}:{engine[2]}" if engine else "", plugins, modules)
+        return self._contents[image_id]
+
+    async def read_default(self, image: str, path: str) -> bytes | None:
+        """Return a file as the image ships it."""
+        result = await self._docker.call((*_RUN, image, "-c", 'cat -- "$1"', "sh", path))
+        return None if result.code else result.stdout
+
+    async def require_old(self, name: str, image_id: str) -> None:
+        """Raise DriverError unless exactly this image is present, or can be pulled again."""
+        if await self._docker.find_image(image_id) is None:
+            await self._docker.call(("docker", "pull", "--quiet", name), timeout_s=LONG_TIMEOUT_S)
+        if await self._docker.find_image(image_id) is None:
+            raise DriverError(
+                f"the old image {name} ({image_id[:19]}) was deleted, and the registry does not have it",
+                remedy="load it from a backup or from another host, then retry",
+            )
+
+    async def tag(self, image: str, name: str) -> None:
+        if image != name and "@" not in name:  # a digest needs no tag
+            await self._docker.run("docker", "tag", image, name, action=f"tag the image {name}")
+
+    async def remove_staged(self) -> None:
+        """Remove Shardlift's own tags. An image that has another name or a container stays."""
+        project = self.name_staged("", "").partition(":")[0]
+        argv = ("docker", "images", f"--filter=reference={project}-*", "--format", "{{.Repository}}:{{.Tag}}")
+        own = {self.name_staged(one.service, "") for one in await self._docker.list_services()}
+        names = (await self._docker.run(*argv, action="list images")).decode().split()
+        if staged := [name for name in names if f"{name.partition(':')[0]}:" in own]:
+            await self._docker.call(("docker", "rmi", *staged))

@@ -1,0 +1,200 @@
+"""What a check reports about the nodes of a project, and how their images get there."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import replace
+
+from shardlift.errors import DriverError, NotFoundError
+from shardlift.hosts.activity import doing
+from shardlift.hosts.compose import checks
+from shardlift.hosts.compose.file_edit import File, FileEdit
+from shardlift.hosts.compose.helper import PULL_REMEDY
+from shardlift.hosts.compose.project import Sources
+from shardlift.hosts.compose.rehearsal import ComposeRehearsal
+from shardlift.hosts.compose.services import Services
+from shardlift.hosts.compose.settings_edits import remove_bootstrap_variables
+from shardlift.hosts.compose.state import Upgrade
+from shardlift.hosts.compose.upgrade_plan import plan_upgrade
+from shardlift.hosts.configuration.translate import Release
+from shardlift.hosts.protocol import Hosts, HostUnreachableError
+from shardlift.images.catalogue import Catalogue
+from shardlift.model import EngineKind, Finding, HostReport, Image, Installed, NewHost, Node, Severity, Version
+from shardlift.model.access import ComposeNode
+from shardlift.releases.built_in import is_built_in
+from shardlift.text.readable import some
+
+
+class ComposeInspection(Hosts):
+    """The part of the driver that changes no node. All methods raise DriverError."""
+
+    inspects = True
+
+    def __init__(self, services: Services, nodes: Collection[Node], catalogue: Catalogue) -> None:
+        self._services = services
+        self._nodes = tuple(nodes)
+        self._catalogue = catalogue
+
+    async def survey(self, node: Node, host: str) -> NewHost:
+        raise DriverError(
+            f"{node.name} cannot move to {host}, because a Compose project runs on one Docker engine",
+            remedy="start a cluster on that host, and restore a snapshot there",
+        )
+
+    async def prepare(self, image: Image) -> None:
+        """Pull or build all images. If the upgrade cannot be planned, the inspection reports why."""
+        upgrade = (await self._services.state.read()).upgrade
+        try:
+            if upgrade is None or upgrade.release != image.id or not upgrade.switched:
+                upgrade = await self._plan(image)
+        except HostUnreachableError:
+            raise
+        except DriverError:
+            return
+        await self._stage(upgrade)
+
+    async def image_ready(self, image: Image, node: Node | None = None) -> bool:
+        del image, node
+        return True  # `check_installation` stages what is missing
+
+    async def inspect(self, nodes: Collection[Node], rehearse: Image | None = None) -> Mapping[str, HostReport]:
+        reports, upgrade = await self._inspect(nodes, rehearse)
+        if rehearse is None or upgrade is None or _list_blocking(reports.values()):
+            return reports
+        for node in nodes:
+            place = self._get_place(node)
+            if (plan := upgrade.nodes.get(place.service)) is not None:
+                container, current = await self._services.require(place.service), self._get_release(node)
+                rehearsal = ComposeRehearsal(self._services, place, container, plan, str(current.engine))
+                with doing(node.name, f"rehearses the start with {rehearse.reference}"):
+                    result = await rehearsal.rehearse_upgrade(str(current.version), rehearse)
+                reports[node.name] = replace(reports[node.name], rehearsal=result)
+        return reports
+
+    async def preview(self, nodes: Collection[Node], image: Image) -> Mapping[str, HostReport]:
+        return (await self._inspect(nodes, image))[0]
+
+    async def inspect_start(self, nodes: Collection[Node]) -> Mapping[str, HostReport]:
+        """A restart keeps the container. So what forbids recreating it only forbids emptying the node."""
+        reports = {}
+        for node in nodes:
+            place = self._get_place(node)
+            try:
+                report = (await self._inspect([node], None))[0][node.name]
+                container = await self._services.require(place.service)
+            except DriverError as error:
+                reports[node.name] = HostReport(unasked=f"{error.message}; {error.remedy}")
+                continue
+            findings = tuple(checks.check_memory_mounts(place, container))
+            if drift := await checks.check_drift(self._services, container, report.installed.version):
+                reason = "a restart keeps the container, so it does not apply changes in the Compose files"
+                findings += (replace(drift, severity=Severity.WARN, reason=reason),)
+            obstacles = [(f"{one.reason}: {one.evidence}", one.remedy) for one in _list_blocking([report])]
+            reports[node.name] = replace(report, findings=findings, cannot_empty=[*obstacles, report.cannot_empty][0])
+        return reports
+
+    async def _inspect(
+        self, nodes: Collection[Node], image: Image | None
+    ) -> tuple[dict[str, HostReport], Upgrade | None]:
+        reports = {node.name: self._describe(node) for node in nodes}
+        first, upgrade, shared = next(iter(reports), ""), None, list[Finding]()
+        try:
+            sources = await self._services.project.load()
+            for node in nodes:
+                with doing(node.name, "checks its container and the Compose files"):
+                    reports[node.name] = await self._inspect_node(sources, node)
+            if image is not None and (upgrade := await self._plan(image)) is not None:
+                shared += [one async for one in checks.check_writable(self._services, sources, upgrade)]
+                shared += await self._check_images(upgrade, image)
+                shared += [one async for one in checks.check_surroundings(self._services, sources, upgrade)]
+        except HostUnreachableError:
+            raise
+        except DriverError as error:
+            shared.append(checks.block("", "the Compose project cannot be changed", error.message, str(error.remedy)))
+        if reports:
+            report, diffs = reports[first], _list_diffs(upgrade) if upgrade else ()
+            reports[first] = replace(report, findings=(*report.findings, *shared), diffs=diffs)
+        return reports, upgrade
+
+    def _describe(self, node: Node) -> HostReport:
+        place, release = self._get_place(node), self._get_release(node)
+        installed = Installed("compose", str(release.engine), str(release.version), "installed")
+        return HostReport(installed, enabled=True, home=place.home, config=place.config, unit=place.service)
+
+    async def _inspect_node(self, sources: Sources, node: Node) -> HostReport:
+        place, report = self._get_place(node), self._describe(node)
+        findings = [one async for one in checks.check_node(self._services, sources, place, report.installed.version)]
+        container, obstacle = await self._services.find(place.service), None
+        try:
+            if place.service in sources.services:
+                remove_bootstrap_variables(sources, place.service)
+        except DriverError as error:
+            obstacle = f"the list of initial masters must be removed, but {error.message}", str(error.remedy)
+        published = container is not None and place.port in container.published_ports
+        return replace(report, findings=tuple(findings), publishes_port=published, cannot_empty=obstacle)
+
+    async def _check_images(self, upgrade: Upgrade, target: Image) -> list[Finding]:
+        """Compare the contents of the images that are already present. A tag or a build argument proves nothing."""
+        findings, images = [], self._services.images
+        for node in self._nodes:
+            place = self._get_place(node)
+            plan = upgrade.nodes.get(place.service)
+            if plan is None or await self._services.docker.find_image(plan.staged) is None:
+                continue
+            old, new = [await images.read_contents(one, place.home) for one in (plan.old_image_id, plan.staged)]
+            if new.release != target.reference:
+                evidence = f"{plan.new_image} contains {new.release or f'no engine in {place.home}'}"
+                remedy = "correct the image, or use the build argument in the Dockerfile's FROM line"
+                findings.append(checks.block(node.name, f"the new image is not {target.reference}", evidence, remedy))
+            elif missing := [one for one in old.plugins if one not in new.plugins and not is_built_in(one, target)]:
+                remedy = "if your indices need them, install them in a Dockerfile with a version argument"
+                findings.append(checks.warn(node.name, "the new image lacks plugins", some(missing), remedy))
+        return findings
+
+    async def _plan(self, image: Image, key: str = "") -> Upgrade | None:
+        """Return None if all nodes run this release."""
+        nodes = {
+            self._get_place(node).service: (self._get_place(node), node.image_id, self._get_release(node))
+            for node in self._nodes
+            if not self._has_release(node, image)
+        }
+        return await plan_upgrade(self._services, nodes, image, key) if nodes else None
+
+    async def _stage(self, upgrade: Upgrade | None) -> None:
+        services = self._services
+        await services.docker.pull(services.helper_image, PULL_REMEDY)
+        for service, plan in upgrade.plans.items() if upgrade else ():
+            if await services.docker.find_image(plan.staged) is None:
+                with doing(service, f"{'builds' if plan.image.builds else 'pulls'} {plan.new_image}"):
+                    await services.images.stage(await services.project.resolve(), service, plan.image, plan.staged)
+
+    def _get_place(self, node: Node) -> ComposeNode:
+        if (place := self._services.docker.project.nodes.get(node.name)) is None:
+            raise DriverError(f"the service of {node.name} is unknown", remedy="start it, and adopt the project again")
+        return place
+
+    def _get_release(self, node: Node) -> Release:
+        try:
+            image = self._catalogue.find(node.image_id)
+        except NotFoundError:  # without an image in the catalogue, the id is `engine:version`
+            engine, _, version = node.image_id.partition(":")
+            return Release(EngineKind(engine), Version.parse(version), secured=True)
+        return Release(image.engine, image.version, secured=True)
+
+    def _has_release(self, node: Node, image: Image) -> bool:
+        return self._get_release(node) == Release(image.engine, image.version, secured=True)
+
+
+def _list_blocking(reports: Iterable[HostReport]) -> list[Finding]:
+    return [one for report in reports for one in report.findings if one.severity is Severity.BLOCK]
+
+
+def _list_diffs(upgrade: Upgrade) -> tuple[str, ...]:
+    """Return one diff for each file, from now to the end of the upgrade."""
+    edits = [edit for plan in upgrade.plans.values() for edit in plan.settings.edits]
+    pins = [pin for plan in upgrade.plans.values() for pin in plan.image.pins]
+    combined: dict[File, FileEdit] = {}
+    for edit in (*edits, *(upgrade.final.edits or pins)):
+        so_far = combined.setdefault(edit.file, edit)
+        combined[edit.file] = replace(so_far, after=edit.apply(so_far.after))
+    return tuple(edit.diff for edit in combined.values())

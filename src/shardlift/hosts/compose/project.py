@@ -1,0 +1,161 @@
+"""Reads and writes the files of a project. Only Compose resolves them, so that they mean what they mean to the user."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import posixpath
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from shardlift.errors import DriverError
+from shardlift.hosts.compose.compose_file import ComposeFile, list_includes
+from shardlift.hosts.compose.docker import Docker
+from shardlift.hosts.compose.file_edit import File, FileEdit
+
+Model = Mapping[str, Any]
+"""The output of `docker compose config`. It contains passwords, and must never be logged."""
+
+_MISSING = 3
+_INCLUDES_MAX = 200
+# Root does not open a name in another user's directory, so it becomes that user.
+_AS_OWNER = """script=$1 && shift
+user=$(stat -L -c %u:%g -- "${1%/*}/") || exit 3
+test "$(id -u)" != 0 || test "${user%:*}" = 0 ||
+    exec env PATH="$PATH:/usr/sbin" chroot --userspec="$user" / sh -c "$script" sh "$@"
+exec sh -c "$script" sh "$@"
+"""
+_READ = 'test -e "$1" || exit 3; cat -- "$1"'
+_WRITABLE = 'test -w "$1"'
+# A rename is atomic. A file is overwritten only if a rename would change its owner, or break a link or a mount.
+_WRITE = """trap '' HUP PIPE
+file=$(readlink -f -- "$1") || exit
+new=$(mktemp "${file%/*}/.shardlift.XXXXXX" 2>/dev/null || mktemp) || exit
+trap 'rm -f "$new" "$new.old"' EXIT
+digest() { sha256sum <"$1" | cut -c 1-64; }
+cp --attributes-only --preserve=all -- "$file" "$new" 2>/dev/null
+cat >"$new" && sync "$new" && test "$(digest "$new")" = "$3" || exit
+case $(digest "$file") in "$3") exit 0 ;; "$2") ;; *) echo "it has just been edited" >&2 && exit 1 ;; esac
+identity() { stat -c %u:%g:%a:%h:%d -- "$1"; }
+test "$(identity "$new")" != "$(identity "$file")" || ! mv -T -- "$new" "$file" 2>/dev/null || exec sync "${file%/*}/"
+overwrite() { cat "$1" 1<>"$file" && truncate -r "$1" "$file" && sync "$file"; }
+(umask 077 && cat "$file" >"$new.old") && { overwrite "$new" || { overwrite "$new.old"; exit 1; }; }
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Sources:
+    """A project at one moment. `files`: in the order in which they override each other. `env_files`: by path."""
+
+    model: Model = field(repr=False)
+    files: tuple[ComposeFile, ...]
+    env_files: Mapping[str, str] = field(repr=False)
+
+    @property
+    def services(self) -> Mapping[str, Any]:
+        services: Mapping[str, Any] = self.model.get("services", {})
+        return services
+
+
+def find_file(files: Sequence[ComposeFile], service: str, *path: str) -> ComposeFile:
+    """Return the last file that sets this value of the service, or else the last one that has the service."""
+    for wanted in (path, ()):
+        for file in reversed(files):
+            if file.find("services", service, *wanted) is not None:
+                return file
+    raise DriverError(
+        f"none of the project's files defines the service {service}",
+        remedy="restore its definition; an included file needs a plain path, without variables",
+    )
+
+
+class Project:
+    """The files of one project. `helper_image` is needed only for files inside a mount."""
+
+    def __init__(self, docker: Docker, helper_image: str) -> None:
+        self._docker = docker
+        self._helper_image = helper_image
+
+    async def load(self) -> Sources:
+        project = self._docker.project
+        model, files = await self.resolve(), await self.read_compose_files()
+        paths = project.env_files or (f"{project.directory}/.env",)
+        return Sources(model, files, {path: text for path in paths if (text := await self.read(File(path)))})
+
+    async def resolve(self, variables: Mapping[str, str] | None = None) -> Model:
+        """Return the model. `variables` override those of the files."""
+        argv = self._docker.compose("--profile", "*", "config", "--format", "json", variables=variables)
+        model: Model = json.loads(await self._docker.run(*argv, action="resolve the Compose files"))
+        return model
+
+    async def read_compose_files(self) -> tuple[ComposeFile, ...]:
+        """Return the project's files, after those that they include."""
+        files: dict[str, ComposeFile] = {}
+        pending = list(self._docker.project.files)
+        while pending and len(files) < _INCLUDES_MAX:
+            path = pending.pop()
+            if path not in files and (text := await self.read(File(path))) is not None:
+                files[path] = ComposeFile(path, text)
+                included = (posixpath.join(posixpath.dirname(path), one) for one in list_includes(files[path]))
+                pending[:0] = map(posixpath.normpath, included)
+        return tuple(reversed(files.values()))
+
+    async def read(self, file: File) -> str | None:
+        """Return the text, or None if the file does not exist."""
+        result = await self._docker.call(self._build_command(file, _READ))
+        if result.code == _MISSING:
+            return None
+        if result.code:  # fail with the tool's own error
+            await self._docker.run(*self._build_command(file, _READ), action=f"read {file}")
+        try:
+            return result.stdout.decode()
+        except UnicodeDecodeError:
+            raise DriverError(f"{file} is not UTF-8", remedy="convert it to UTF-8, then retry") from None
+
+    async def is_writable(self, file: File) -> bool:
+        return (await self._docker.call(self._build_command(file, _WRITABLE))).code == 0
+
+    async def write(self, file: File, before: str, after: str) -> None:
+        """Replace the content if it is still `before`. Owner, mode and links stay."""
+        if after != before:
+            digests = (hashlib.sha256(text.encode()).hexdigest() for text in (before, after))
+            argv = (*self._build_command(file, _WRITE), *digests)
+            await self._docker.run(*argv, action=f"write {file}", stdin=after.encode())
+
+    async def rewrite(
+        self, *, undo: Sequence[FileEdit] = (), apply: Sequence[FileEdit] = (), dry_run: bool = False
+    ) -> None:
+        """Undo some edits and apply others, with one write for each file. Files with new lines are written first.
+
+        Nothing is written if one of the edits conflicts.
+        """
+        changes = []
+        for file in dict.fromkeys(edit.file for edit in (*apply, *undo)):
+            text = before = await self.read(file)
+            if text is None or before is None:
+                raise DriverError(f"{file} is missing", remedy="restore the file, then retry")
+            for edit in undo:
+                text = edit.undo(text) if edit.file == file else text
+            for edit in apply:
+                text = edit.apply(text) if edit.file == file else text
+            changes.append((file, before, text))
+        for change in () if dry_run else changes:
+            await self.write(*change)
+
+    def _build_command(self, file: File, script: str) -> tuple[str, ...]:
+        if not file.volume:
+            return "sh", "-c", _AS_OWNER, "file", script, file.path
+        run = ("docker", "run", "--rm", "--interactive", "--network=none", "--user=0", "--security-opt=label=disable")
+        path = posixpath.join("/mnt/config", file.path).rstrip("/")
+        return (
+            *run,
+            f"--volume={file.volume}:/mnt/config",
+            self._helper_image,
+            "sh",
+            "-c",
+            _AS_OWNER,
+            "file",
+            script,
+            path,
+        )

@@ -1,0 +1,104 @@
+"""Starts a copy of a node with another image: before an upgrade, and before a rollback."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from shardlift.errors import DriverError
+from shardlift.hosts.agent.node import now_s
+from shardlift.hosts.compose.container import Container
+from shardlift.hosts.compose.sandbox import Launch, NodeCopy
+from shardlift.hosts.compose.services import Services
+from shardlift.hosts.compose.settings_edits import Variables, list_settings, parse_settings
+from shardlift.hosts.compose.state import ServicePlan
+from shardlift.hosts.configuration.change import decoded, encoded
+from shardlift.hosts.protocol import HostUnreachableError
+from shardlift.hosts.ssh.rehearsal import rehearsed
+from shardlift.model import Image, Rehearsal
+from shardlift.model.access import ComposeNode
+from shardlift.text.log_cause import cause_in
+
+_START_TIMEOUT_S, _IDLE_S, _FREE_MIB = 240, 120, 64
+_ALL_INTERFACES = "0.0.0.0"  # noqa: S104 - it stays, because it enables the bootstrap checks
+_ADDRESS = re.compile(r"(network|http|transport)\.(host|bind_host|publish_host)")
+
+
+@dataclass(frozen=True, slots=True)
+class ComposeRehearsal:
+    """The rehearsals of one node. `plan`: its upgrade, which is still to come or has happened."""
+
+    services: Services
+    node: ComposeNode
+    container: Container
+    plan: ServicePlan
+    engine: str
+
+    async def rehearse_upgrade(self, current: str, target: Image) -> Rehearsal:
+        files = {name: encoded(edit.after) for name, edit in self.plan.settings.files.items()}
+        result = await rehearsed(self, current, current, target, files)
+        if result.starts is False and self.container.installs_at_startup:
+            return Rehearsal(
+                starts=None, cause="its command installs plugins or secrets, and the sandbox has no network"
+            )
+        return replace(result, changes=self.plan.settings.notes)
+
+    async def rehearse(
+        self, unit: str, package: str, version: str, files: Mapping[str, bytes], *, metadata: bool = True
+    ) -> Rehearsal:
+        """Implement `Rehearser`. `unit` is the current version here."""
+        del package
+        if version == unit:
+            return await self._start(self.container.image_id, {}, {}, metadata=metadata)
+        return await self._start(self.plan.staged, self.plan.settings.environment, files, metadata=metadata)
+
+    async def rehearse_rollback(self, key: str) -> Rehearsal:
+        """A failure counts only if the current version starts in the same sandbox."""
+        settings, files = self.plan.settings, {}
+        for name, edit in settings.files.items():
+            current = await self.services.read_file(self.container, f"{self.node.config}/{name}")
+            files[name] = encoded(edit.undo(decoded(current or b"")))
+        result = await self._start(self.plan.old_image_id, settings.previous, files, metadata=True, key=key)
+        if result.starts is False and not (await self._start(self.container.image_id, {}, {}, metadata=True)).starts:
+            return Rehearsal(starts=None, cause=f"{result.cause}; the current version fails in the sandbox too")
+        return result
+
+    async def _start(
+        self, image: str, changes: Variables, files: Mapping[str, bytes], *, metadata: bool, key: str = ""
+    ) -> Rehearsal:
+        if self.container.is_held:
+            return Rehearsal(starts=None, cause="an earlier task has left the service on hold")
+        copy, name = NodeCopy(self.services, self.node), f"{self.engine}.yml"
+        try:
+            own = files.get(name) or await self.services.read_file(self.container, f"{self.node.config}/{name}")
+            settings = parse_settings(own or b"", name) | list_settings({**self.container.environment, **changes})
+            await copy.create(self.container, idle_s=_IDLE_S, free_mib=_FREE_MIB)
+            filled = await copy.fill(metadata=metadata, key=key or "-", below=key and f"/shardlift-kept-{key}/tree")
+            environment, heap_mib = {**changes, **_isolate(settings)}, int(filled.text("heap_mib"))
+            launch = Launch(image, self.node.port, heap_mib, _START_TIMEOUT_S, environment, files)
+            started_s = now_s()
+            log = await copy.start(self.container, replace(launch, logs_path=settings.get("path.logs", "")))
+        except HostUnreachableError:
+            raise
+        except DriverError as error:
+            return Rehearsal(starts=None, cause=error.message)
+        finally:
+            await copy.remove()
+        result = Rehearsal(
+            starts=True, metadata=filled.text("metadata") == "copied", unchecked=filled.text("unchecked")
+        )
+        if log is None:
+            return replace(result, start_s=now_s() - started_s)
+        cause = describe_failure(log)
+        return replace(result, starts=None if "Read-only file system" in cause else False, cause=cause)
+
+
+def describe_failure(log: Sequence[str]) -> str:
+    return cause_in(log).removeprefix(": ") or next((line for line in reversed(log) if line), "it printed nothing")
+
+
+def _isolate(settings: Mapping[str, str]) -> dict[str, str]:
+    """Return the settings with which the copy opens its HTTP port alone, and with only a loopback interface."""
+    addresses = (name for name, value in settings.items() if _ADDRESS.fullmatch(name) and value != _ALL_INTERFACES)
+    return dict.fromkeys(addresses, "127.0.0.1") | {"discovery.initial_state_timeout": "3s"}

@@ -1,0 +1,166 @@
+"""A copy of a node in a container without a network, for rehearsals and comparisons.
+
+A supervisor container owns the network and process namespaces. If Shardlift stops calling it, it kills the copy and
+deletes its data. The copy gets new volumes for data and configuration, and all other mounts read-only.
+"""
+
+from __future__ import annotations
+
+import io
+import re
+import tarfile
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from shardlift.errors import DriverError
+from shardlift.hosts.agent.node import Answer, now_s, require_success
+from shardlift.hosts.compose.container import Container, is_below
+from shardlift.hosts.compose.helper import PULL_REMEDY, build_program
+from shardlift.hosts.compose.services import Services
+from shardlift.hosts.compose.settings_edits import Variables
+from shardlift.model.access import ComposeNode
+
+_LABEL = "shardlift.sandbox"
+_INHERITED = ("entrypoint", "command", "user", "group_add", "working_dir", "ulimits", "cap_add", "platform", "tmpfs")
+_SMALL_JVM = "-Xms{0}m -Xmx{0}m -XX:-AlwaysPreTouch -XX:TieredStopAtLevel=1 -XX:-HeapDumpOnOutOfMemoryError"
+_REMOVE = """ids=$(docker ps --all --quiet "$0") && { test -z "$ids" || docker rm --force --volumes $ids; } &&
+ids=$(docker volume ls --quiet "$0") && { test -z "$ids" || docker volume rm $ids; }"""
+_OUT_OF_MEMORY = re.compile(r"java\.lang\.OutOfMemoryError")
+
+
+@dataclass(frozen=True, slots=True)
+class Launch:
+    """One start of the copy. `environment`: changes to the service's own. `files`: replaced configuration files."""
+
+    image: str
+    port: int
+    heap_mib: int
+    timeout_s: float
+    environment: Variables = field(repr=False)
+    files: Mapping[str, bytes] = field(repr=False)
+    logs_path: str = ""
+
+
+class UnclearStartError(DriverError):
+    """The copy has neither started nor failed for a reason of its own."""
+
+
+class NodeCopy:
+    """The sandbox of a project. There is at most one, because it needs the cluster lease."""
+
+    def __init__(self, services: Services, node: ComposeNode) -> None:
+        self._services, self._docker, self._node = services, services.docker, node
+        self._name = f"shardlift-sandbox-{self._docker.project.name}"
+        self._filter = f"label={_LABEL}={self._docker.project.name}"
+
+    async def create(self, container: Container, *, idle_s: int, free_mib: int) -> None:
+        """Start the supervisor, with empty volumes. An earlier sandbox is removed."""
+        await self.remove()
+        await self._docker.pull(self._services.helper_image, PULL_REMEDY)
+        label, names = self._filter.removeprefix("label="), self._list_volumes()
+        mounts = [
+            f"--mount=type=volume,source={self._name}-{one},target=/sandbox/{one},volume-label={label}" for one in names
+        ]
+        options = self._services.make_helper(self._node, container).build_options()
+        await self._docker.run(
+            "docker", "run", "--detach", f"--name={self._name}", f"--label={label}", "--network=none",
+            "--hostname=sandbox", "--add-host=sandbox:127.0.0.1", "--security-opt=label=disable",
+            f"--volumes-from={container.id}:ro", *mounts, *options, self._services.helper_image,
+            *build_program("supervise", "-", str(idle_s), str(free_mib)), action="create the sandbox",
+        )  # fmt: skip
+        chown = ("chown", self._node.user, *(f"/sandbox/{one}" for one in names))
+        await self._docker.run("docker", "exec", "--user=0", self._name, *chown, action="create the sandbox")
+
+    async def call(self, verb: str, *words: str, key: str = "-", stdin: bytes = b"", timeout_s: float = 900) -> bytes:
+        """Run a verb of `shell/container.sh` in the supervisor."""
+        argv = ("docker", "exec", "--interactive", self._name, *build_program(verb, key, *words))
+        result = await self._docker.call(argv, stdin=stdin, timeout_s=timeout_s)
+        if re.search(r"(?i)no such container|is not running", result.stderr):
+            raise DriverError(
+                "the sandbox is gone: its disk ran short, it timed out, or Docker was restarted", remedy="try again"
+            )
+        return require_success(self._docker.host.name, result)
+
+    async def fill(self, *, metadata: bool, key: str = "-", below: str = "") -> Answer:
+        return Answer(await self.call("fill", "yes" if metadata else "no", below, key=key))
+
+    async def start(self, container: Container, launch: Launch) -> tuple[str, ...] | None:
+        """Start the copy, and wait for its HTTP port. Return its log if it exits. An earlier start is killed."""
+        docker, name = self._docker, f"{self._name}-node"
+        await docker.call(("docker", "rm", "--force", "--volumes", name))
+        model = self._build_model(await self._services.project.resolve(), container, launch, name)
+        await docker.run_model(self._name, model, "up", "--no-start", action="create the copy of the node")
+        if launch.files:
+            copy = ("docker", "cp", "-", f"{name}:{self._node.config}")
+            await docker.run(*copy, action="configure the copy of the node", stdin=_pack(launch.files))
+        await docker.run("docker", "start", name, action="start the copy of the node")
+        deadline_s = now_s() + launch.timeout_s
+        while not Answer(await self.call("listens", str(launch.port))).text("result"):
+            (found,) = await docker.list_containers(f"name=^{name}$")
+            if found.status != "running":
+                log = await self._services.read_log(found, 200)
+                if found.exit_code == 137 or any(map(_OUT_OF_MEMORY.search, log)):  # noqa: PLR2004  (SIGKILL)
+                    raise UnclearStartError(f"the copy ran out of memory, with a heap of {launch.heap_mib} MiB")
+                return log
+            if now_s() > deadline_s:
+                raise UnclearStartError(f"the copy of the node did not start within {launch.timeout_s:.0f} s")
+        return None
+
+    async def remove(self) -> None:
+        await self._docker.run("sh", "-c", _REMOVE, f"--filter={self._filter}", action="remove the sandbox")
+
+    def _list_volumes(self) -> dict[str, str]:
+        """Return the path that each volume replaces."""
+        data = {f"data{number}": path for number, path in enumerate(self._node.data_paths, 1)}
+        return {"config": self._node.config, **data}
+
+    def _build_model(self, model: Mapping[str, Any], container: Container, launch: Launch, name: str) -> dict[str, Any]:
+        node, resolved = self._node, model["services"][self._node.service]
+        own = {key: path for key, path in self._list_volumes().items() if key != "config" or container.find_mount(path)}
+        volumes: dict[str, Any] = {key: {"external": True, "name": f"{self._name}-{key}"} for key in own}
+        mounts: list[dict[str, Any]] = [
+            {"type": "volume", "source": key, "target": path, "volume": {"nocopy": True}} for key, path in own.items()
+        ]
+        logs = launch.logs_path or f"{node.home}/logs"
+        if container.find_mount(logs):
+            mounts.append({"type": "tmpfs", "target": logs, "tmpfs": {"mode": 0o1777}})
+        replaced = {*own.values(), logs, *(f"{node.config}/{file}" for file in launch.files)}
+        for mount in container.mounts:
+            copied = "config" in own and is_below(mount.target, node.config)
+            if mount.kind != "tmpfs" and mount.target not in replaced and not copied:
+                volumes |= {mount.source: {"external": True}} if mount.kind == "volume" else {}
+                source, target = _escape(mount.source), _escape(mount.target)
+                mounts.append({"type": mount.kind, "source": source, "target": target, "read_only": True})
+        changes = {key: value and _escape(value) for key, value in launch.environment.items()}
+        environment = {key: one for key, one in (resolved.get("environment", {}) | changes).items() if one is not None}
+        for variable in ("ES_JAVA_OPTS", "OPENSEARCH_JAVA_OPTS"):
+            options = environment.get(variable) or _escape(container.environment.get(variable, ""))
+            environment[variable] = f"{options} {_SMALL_JVM.format(launch.heap_mib)}".strip()
+        service = {key: resolved[key] for key in _INHERITED if resolved.get(key) is not None} | {
+            "image": launch.image, "container_name": name, "environment": environment, "volumes": mounts,
+            "network_mode": f"container:{self._name}", "pid": f"container:{self._name}", "pull_policy": "never",
+            "labels": {_LABEL: self._docker.project.name}, "healthcheck": {"disable": True}, "cpu_shares": 2,
+            "oom_score_adj": 1000, "security_opt": ["label=disable"],
+        }  # fmt: skip
+        injected: dict[str, Any] = {}
+        for kind in ("configs", "secrets"):  # those from files are among the mounts
+            service[kind] = [one for one in resolved.get(kind, ()) if "file" not in model[kind][one["source"]]]
+            injected[kind] = {one["source"]: model[kind][one["source"]] for one in service[kind]}
+        return {"services": {"node": service}, "volumes": volumes, **injected}
+
+
+def _escape(text: str) -> str:
+    """Compose interpolates the model again."""
+    return text.replace("$", "$$")
+
+
+def _pack(files: Mapping[str, bytes]) -> bytes:
+    """Docker gives the files to root, and OpenSearch's entrypoint may append to them."""
+    packed = io.BytesIO()
+    with tarfile.open(fileobj=packed, mode="w") as archive:
+        for name, content in files.items():
+            entry = tarfile.TarInfo(name)
+            entry.size, entry.mode = len(content), 0o666
+            archive.addfile(entry, io.BytesIO(content))
+    return packed.getvalue()

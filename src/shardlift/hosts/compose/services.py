@@ -1,0 +1,164 @@
+"""Stops, holds and starts the containers of nodes.
+
+Docker has no switch that keeps a container stopped: a reboot or the user's `up -d` would start it. So a hold replaces
+the service's program in the user's own file.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import tarfile
+
+from shardlift.errors import DriverError
+from shardlift.hosts.agent.node import now_s
+from shardlift.hosts.compose.container import Container
+from shardlift.hosts.compose.docker import Docker, summarize_error
+from shardlift.hosts.compose.file_edit import File
+from shardlift.hosts.compose.helper import Helper
+from shardlift.hosts.compose.images import Images
+from shardlift.hosts.compose.project import Project, find_file
+from shardlift.hosts.compose.state import State, StateFile
+from shardlift.hosts.protocol import Stopped
+from shardlift.model.access import ComposeNode
+
+_KILLED = 137
+
+
+class Services:
+    """One project, for the life of a process. `editing` serializes changes of its files.
+
+    `planning` serializes the work that all nodes share.
+    """
+
+    def __init__(self, docker: Docker, state_directory: str, helper_image: str) -> None:
+        self.docker = docker
+        self.helper_image = helper_image
+        self.project = Project(docker, helper_image)
+        self.images = Images(docker)
+        self.state = StateFile(docker, state_directory)
+        self.editing, self.planning = asyncio.Lock(), asyncio.Lock()
+
+    async def find(self, service: str) -> Container | None:
+        """Return the service's container. If an interrupted change has left two, prefer the running one."""
+        found = await self.docker.list_services(service)
+        return next((one for one in found if one.is_active), found[0] if found else None)
+
+    async def require(self, service: str) -> Container:
+        if (container := await self.find(service)) is None:
+            raise DriverError(
+                f"the service {service} has no container", remedy="create it with `docker compose up -d`, then retry"
+            )
+        return container
+
+    async def open_helper(self, node: ComposeNode) -> Helper:
+        """Return the helper for a node's mounts. After `docker compose down`, a stopped container provides them."""
+        if (container := await self.find(node.service)) is None:
+            await self.docker.recreate(node.service, start=False)
+        return self.make_helper(node, container or await self.require(node.service))
+
+    def make_helper(self, node: ComposeNode, container: Container) -> Helper:
+        return Helper(self.docker, self.helper_image, node, container)
+
+    async def stop(self, service: str, timeout_s: float) -> Stopped:
+        started_s = now_s()
+        active = [one.id for one in await self.docker.list_services(service) if one.is_active]
+        if not active:
+            return Stopped(already=True, killed=False, took_s=now_s() - started_s)
+        script = 'docker stop -t "$0" "$@" >/dev/null && docker inspect --format "{{.State.ExitCode}}" "$@"'
+        argv = ("sh", "-c", script, f"{timeout_s:.0f}", *active)
+        codes = await self.docker.run(*argv, action=f"stop {service}", timeout_s=timeout_s + 60)
+        return Stopped(already=False, killed=_KILLED in map(int, codes.split()), took_s=now_s() - started_s)
+
+    async def hold(self, node: ComposeNode) -> Container:
+        """Replace a stopped node's container with a placeholder, and return that. Raises DriverError if it runs."""
+        service = node.service
+        before = await self.find(service)
+        if before is not None and before.is_active:
+            raise DriverError(
+                f"the service {service} was started during the task", remedy="retry, and leave it stopped meanwhile"
+            )
+        if before is not None and not before.is_held:
+            async with self.state.update() as state:
+                state.data_sources.setdefault(service, list_data_sources(node, before))
+        async with self.editing:
+            file = find_file(await self.project.read_compose_files(), service)
+            await self.project.write(File(file.name), file.text, file.hold(service))
+        if before is not None and before.is_held:
+            return before
+        await self.docker.recreate(service, start=True, stop_timeout_s=60)
+        held = await self.require(service)
+        if not held.is_held:
+            await self.stop(service, 60)
+            raise DriverError(f"the hold in {file.name} has no effect on {service}", remedy="report this error")
+        return held
+
+    async def release(self, service: str) -> bool:
+        """Remove the hold from the files, and return whether there was one."""
+        released = False
+        async with self.editing:
+            for file in await self.project.read_compose_files():
+                text = file.release(service)
+                await self.project.write(File(file.name), file.text, text)
+                released |= text != file.text
+        return released
+
+    async def start(self, node: ComposeNode) -> Container:
+        """Start a node unless it runs. Only a node that a task has changed gets a new container."""
+        service, state = node.service, await self.state.read()
+        container = await self.find(service)
+        if container is None or container.status != "running" or container.is_held:
+            if service in state.incomplete:
+                raise DriverError(
+                    f"{service} must stay stopped, because its image and its data may not match",
+                    remedy="retry the rollback or the rejection, which completes it",
+                )
+            if container is not None and container.status == "restarting":  # `docker start` would not end its pause
+                await self.stop(service, 0)
+            released = await self.release(service)
+            if released or container is None or container.is_held or service in state.data_sources:
+                container = await self._recreate_verified(node, state)
+            await self.docker.run("docker", "start", container.id, action=f"start {service}")
+            container = await self.require(service)
+        return container
+
+    async def _recreate_verified(self, node: ComposeNode, state: State) -> Container:
+        """Create the container, and check its image and its data mounts before it starts. Otherwise hold it again."""
+        service = node.service
+        await self.docker.recreate(service, start=False)
+        container, plan, problem = await self.require(service), state.find_plan(service), None
+        found = list_data_sources(node, container)
+        if found != (sources := state.data_sources.get(service, found)):
+            problem = f"its data was in {', '.join(sources)}", "mount that at its data path again"
+        elif plan is not None:
+            switched = state.is_switched(service)
+            if container.image_id != (await self.docker.find_image(plan.staged) if switched else plan.old_image_id):
+                expected = plan.new_image if switched else plan.old_image
+                problem = f"it would run {container.image}", f"set its image to {expected}"
+        if problem is not None and not container.is_active:
+            await self.hold(node)
+            raise DriverError(f"Shardlift will not start {service}: {problem[0]}", remedy=f"{problem[1]}, then retry")
+        return container
+
+    async def read_file(self, container: Container, path: str) -> bytes | None:
+        """Return a file as the container sees it, or None. The container need not be running."""
+        result = await self.docker.call(("docker", "cp", "--follow-link", f"{container.id}:{path}", "-"))
+        if result.code:
+            if "no such" in result.stderr.lower() or "could not find" in result.stderr.lower():
+                return None
+            raise DriverError(
+                f"cannot read {path} in {container.service}: {summarize_error(result)}",
+                remedy="fix the cause, then retry",
+            )
+        with tarfile.open(fileobj=io.BytesIO(result.stdout)) as archive:
+            content = archive.extractfile(archive.getmembers()[0])
+            return None if content is None else content.read()
+
+    async def read_log(self, container: Container, lines: int) -> tuple[str, ...]:
+        script = 'docker logs --tail "$0" "$1" 2>&1'
+        result = await self.docker.call(("sh", "-c", script, str(lines), container.id))
+        return tuple(container.mask_secrets(result.stdout.decode(errors="replace")).splitlines())
+
+
+def list_data_sources(node: ComposeNode, container: Container) -> list[str]:
+    return [mount.source if (mount := container.find_mount(path)) else "" for path in node.data_paths]

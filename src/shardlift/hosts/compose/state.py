@@ -1,0 +1,136 @@
+"""The record of an upgrade, on the Docker host. Any process can continue or undo the upgrade from it.
+
+It is outside the data volumes, because the engine's user could otherwise forge the lines that go into the Compose file.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+
+from pydantic import TypeAdapter, ValidationError
+
+from shardlift.errors import DriverError
+from shardlift.hosts.compose.docker import Docker, summarize_error
+from shardlift.hosts.compose.file_edit import FileEdit
+from shardlift.hosts.compose.image_edits import FinalEdits, ImageChange
+from shardlift.hosts.compose.settings_edits import SettingsChange
+
+_TIMEOUT_S = 60.0
+_READ = 'test ! -e "$1" || cat "$1"'
+_WRITE = """umask 077 && mkdir -p "${1%/*}" && cat >"$1.new" && test "$(sha256sum <"$1.new" | cut -c 1-64)" = "$2" &&
+sync "$1.new" && mv "$1.new" "$1" && sync "${1%/*}" || { rm -f "$1.new"; exit 1; }"""
+_DELETE = 'rm -f "$1" && { rmdir "${1%/*}" 2>/dev/null || :; }'
+
+
+@dataclass(frozen=True, slots=True)
+class ServicePlan:
+    """How one service changes. `staged`: the new image's name until then. Release ids are those of `Node.image_id`."""
+
+    old_image: str
+    old_image_id: str
+    staged: str
+    image: ImageChange
+    old_release: str = ""
+    settings: SettingsChange = field(default_factory=SettingsChange)
+
+    @property
+    def new_image(self) -> str:
+        return self.image.new_image or self.old_image
+
+    @property
+    def edits(self) -> tuple[FileEdit, ...]:
+        return *self.settings.edits, *self.image.pins
+
+
+@dataclass(slots=True)
+class Upgrade:
+    """`switched`: the services whose files have the new image. `is_final`: the pins are being replaced, or have been.
+
+    `skipped`: why a Kibana or Dashboards service is not upgraded. `fingerprints`: of each node's metadata before its
+    switch.
+    """
+
+    key: str
+    release: str
+    nodes: Mapping[str, ServicePlan]
+    dashboards: Mapping[str, ServicePlan]
+    skipped: Mapping[str, tuple[str, str]]
+    final: FinalEdits
+    switched: set[str] = field(default_factory=set)
+    is_final: bool = False
+    fingerprints: dict[str, str] = field(default_factory=dict)
+
+    @property
+    def plans(self) -> dict[str, ServicePlan]:
+        return {**self.nodes, **self.dashboards}
+
+
+@dataclass(slots=True)
+class State:
+    """All of these except `upgrade` and `archives` are by service.
+
+    `kept`: the key of its rollback data. `archives`: the service and the digest of each saved image, by image ID.
+    `returned`: its last completed rollback attempt. `incomplete`: its image and its data may not match. `data_sources`:
+    the volumes that had its data when it was put on hold. `stopped`: Kibana or Dashboards that must be started again.
+    """
+
+    upgrade: Upgrade | None = None
+    kept: dict[str, str] = field(default_factory=dict)
+    archives: dict[str, tuple[str, str]] = field(default_factory=dict)
+    returned: dict[str, str] = field(default_factory=dict)
+    incomplete: set[str] = field(default_factory=set)
+    data_sources: dict[str, list[str]] = field(default_factory=dict)
+    stopped: set[str] = field(default_factory=set)
+
+    def find_plan(self, service: str) -> ServicePlan | None:
+        return self.upgrade.plans.get(service) if self.upgrade else None
+
+    def is_switched(self, service: str) -> bool:
+        return self.upgrade is not None and service in self.upgrade.switched
+
+
+_ADAPTER = TypeAdapter(State)
+
+
+class StateFile:
+    """Stores the state of one project in `directory`, as the login user. An empty state leaves no file."""
+
+    def __init__(self, docker: Docker, directory: str) -> None:
+        self._host = docker.host
+        engine = hashlib.sha256(docker.project.docker_id.encode()).hexdigest()[:8]
+        self.path = f"{directory}/{docker.project.name}-{engine}.json"
+        self._lock = asyncio.Lock()
+
+    async def read(self) -> State:
+        content = await self._run(_READ, "read")
+        try:
+            return _ADAPTER.validate_json(content or b"{}")
+        except ValidationError:  # its message would quote the user's files
+            raise DriverError(
+                f"{self.path} is corrupt", remedy="restore it, or delete it to give up the rollback"
+            ) from None
+
+    @asynccontextmanager
+    async def update(self) -> AsyncIterator[State]:
+        """Yield the state, and store it if the block has changed it and raised no error."""
+        async with self._lock:
+            state = await self.read()
+            before = _ADAPTER.dump_json(state)
+            yield state
+            if (content := _ADAPTER.dump_json(state)) != before:
+                await self._run(_DELETE if state == State() else _WRITE, "write", content)
+
+    async def _run(self, script: str, action: str, content: bytes = b"") -> bytes:
+        name = "process" if action == "read" else "state"  # the command log leaves out polling
+        argv = ("sh", "-c", script, name, self.path, hashlib.sha256(content).hexdigest())
+        result = await self._host.run(argv, stdin=content, timeout_s=_TIMEOUT_S)
+        if result.code:
+            raise DriverError(
+                f"{self._host.name}: cannot {action} {self.path}: {summarize_error(result)}",
+                remedy="check the permissions and the free space there, then retry",
+            )
+        return result.stdout

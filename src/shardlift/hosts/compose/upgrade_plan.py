@@ -1,0 +1,91 @@
+"""Plans all changes of an upgrade in a project: images, settings, and the final edits. Changes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from shardlift.errors import DriverError
+from shardlift.hosts.compose.container import Container
+from shardlift.hosts.compose.dashboards import list_dashboards
+from shardlift.hosts.compose.image_edits import ImageChange, plan_final_edits, plan_image_change, require_unshared
+from shardlift.hosts.compose.project import Sources, find_file
+from shardlift.hosts.compose.services import Services
+from shardlift.hosts.compose.settings_edits import SettingsChange, translate_node_settings
+from shardlift.hosts.compose.state import ServicePlan, Upgrade
+from shardlift.hosts.configuration.jvm_options import LOGGING, OPTIONS, with_defaults
+from shardlift.hosts.configuration.translate import Release
+from shardlift.model import Image
+from shardlift.model.access import ComposeNode
+
+Nodes = Mapping[str, tuple[ComposeNode, str, Release]]
+"""For each service that needs the upgrade: its node, its `Node.image_id`, and its current release."""
+
+
+async def plan_upgrade(services: Services, nodes: Nodes, target: Image, key: str) -> Upgrade:
+    """Return the plan for at least one node. Raises DriverError if the user must change something first."""
+    sources, version = await services.project.load(), str(target.version)
+    oldest = min((release for _, _, release in nodes.values()), key=lambda release: release.version)
+    if oldest.engine is not target.engine:
+        raise DriverError(
+            f"Shardlift does not migrate a Compose project from {oldest} to {target.reference}",
+            remedy="add a service with the new engine, and restore a snapshot there",
+        )
+    plans, dashboards, skipped = {}, {}, {}
+    for service, (node, release_id, release) in nodes.items():
+        container = await services.require(service)
+        if service not in sources.services:
+            raise DriverError(f"the Compose files no longer define {service}", remedy="restore its definition")
+        change = plan_image_change(sources, service, str(release.version), version)
+        file = find_file(sources.files, service)
+        require_unshared(sources, file, service, file.hold(service))
+        staged = _name_image(services, service, change, version)
+        settings = await _plan_settings(
+            services, sources, node, container, source=release, target=target, staged=staged
+        )
+        plans[service] = ServicePlan(container.image, container.image_id, staged, change, release_id, settings)
+    _require_separate_builds(plans)
+    for service in list_dashboards(sources, target.engine):
+        try:
+            change = plan_image_change(sources, service, str(oldest.version), version)
+        except DriverError as error:
+            skipped[service] = error.message, str(error.remedy)
+            continue
+        found, image = await services.find(service), sources.services[service].get("image", "")
+        old = (found.image, found.image_id) if found else (image or f"{services.docker.project.name}-{service}", "")
+        dashboards[service] = ServicePlan(*old, _name_image(services, service, change, version), change)
+    changes = {service: plan.image for service, plan in {**plans, **dashboards}.items()}
+    final = await plan_final_edits(services.project, sources, changes)
+    return Upgrade(key, target.id, plans, dashboards, skipped, final)
+
+
+def _name_image(services: Services, service: str, change: ImageChange, version: str) -> str:
+    return services.images.name_staged(service, version) if change.builds else str(change.new_image)
+
+
+async def _plan_settings(
+    services: Services, sources: Sources, node: ComposeNode, container: Container, *, source: Release, target: Image,
+    staged: str,
+) -> SettingsChange:  # fmt: skip
+    own = await services.read_file(container, f"{node.config}/{source.engine}.yml") or b""
+    release = Release(target.engine, target.version, secured=True)
+    change = translate_node_settings(sources, container, node.config, own, source=source, target=release)
+    for name in (OPTIONS, LOGGING):  # a mounted copy has the defaults of the old version
+        path = f"{node.config}/{name}"
+        if container.find_mount(path) and (content := await services.read_file(container, path)):
+            if await services.docker.find_image(staged) is None:
+                break
+            old, new = [await services.images.read_default(image, path) for image in (container.image_id, staged)]
+            merged = with_defaults(name, content, new, target.java_max, old or source)
+            change = change.with_file(container, node.config, name, content, merged)
+    return change
+
+
+def _require_separate_builds(plans: Mapping[str, ServicePlan]) -> None:
+    """If a built image keeps its name, the switch moves that name. No other node may use it."""
+    names = [plan.old_image for plan in plans.values() if plan.image.new_image is None]
+    for name in names:
+        if names.count(name) > 1:
+            raise DriverError(
+                f"several nodes are built as {name}, so they cannot change one at a time",
+                remedy="put the version into the tag of `image:`, or remove that line",
+            )

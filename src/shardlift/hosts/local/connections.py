@@ -1,0 +1,71 @@
+"""Runs commands on this machine with the interface and the semantics of SSH connections."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import subprocess
+import threading
+from contextlib import suppress
+from pathlib import Path
+
+from shardlift.errors import DriverError
+from shardlift.hosts.protocol import Completed
+
+
+class LocalConnections:
+    """Each command has its own session. As over SSH, it continues after a timeout, a hangup or Shardlift's exit."""
+
+    async def user(self, host: str) -> str:
+        del host
+        return "root" if os.geteuid() == 0 else str(os.geteuid())
+
+    async def execute(self, host: str, command: str, stdin: bytes, answer: tuple[str, str] | None = None) -> Completed:
+        """Run the command to its end. `answer`: a prompt on stderr, and the line to send before `stdin`."""
+        pipe = asyncio.subprocess.PIPE
+        try:
+            # `exit` keeps the shell from replacing itself, so that a cancellation kills only the shell.
+            process = await asyncio.create_subprocess_exec(
+                "/bin/sh", "-c", f"{command}\nexit", stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=True,
+                cwd=_find_home(),
+            )  # fmt: skip
+        except OSError as error:
+            raise DriverError(
+                f"cannot start a command on {host}: {error}", remedy="fix the cause, then retry"
+            ) from None
+        try:
+            before = b""
+            if answer is not None and process.stderr is not None:
+                try:
+                    await process.stderr.readuntil(answer[0].encode())
+                    stdin = f"{answer[1]}\n".encode() + stdin
+                except asyncio.IncompleteReadError as ended:
+                    before = ended.partial
+            if not stdin and process.stdin is not None:  # before Python 3.12, `communicate` would leave it open
+                process.stdin.close()
+            stdout, stderr = await process.communicate(stdin or None)
+        finally:
+            if process.returncode is None:
+                with suppress(ProcessLookupError):
+                    process.kill()
+        code = process.returncode or 0
+        return Completed(code if code >= 0 else 128 - code, stdout, (before + stderr).decode(errors="replace"))
+
+    async def attach(self, host: str, command: str, channel: socket.socket) -> None:
+        """Start the command with this socket as its standard input and output, and take ownership of the socket."""
+        del host
+        with channel:
+            process = subprocess.Popen(  # noqa: S603, ASYNC220  # our own command, and it does not wait
+                ["/bin/sh", "-c", command], stdin=channel.fileno(), stdout=channel.fileno(),
+                stderr=subprocess.DEVNULL, start_new_session=True, cwd="/",
+            )  # fmt: skip
+        threading.Thread(target=process.wait, daemon=True).start()
+
+    async def close(self) -> None:
+        """Do nothing, because commands end with their input."""
+
+
+def _find_home() -> str:
+    home = os.environ.get("HOME", "/")
+    return home if Path(home).is_dir() and os.access(home, os.X_OK) else "/"

@@ -1,0 +1,87 @@
+"""What the sandboxes of all installation types share: their settings, and the HTTP that `shell/ask.sh` relays."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import uuid
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any
+
+from httptools import HttpParserError, HttpResponseParser
+
+from shardlift.errors import DriverError
+from shardlift.hosts.configuration.yaml_settings import SettingsFile
+from shardlift.model.comparison import Reply, Request, decides_answers
+
+_WARNING = re.compile(r'299 \S{1,200} "((?:[^"\\]|\\.)*)"')
+_ESCAPE = re.compile(r"\\(.)")
+
+
+async def exchange_requests(
+    host: str, requests: Sequence[Request], each_s: int, relay: Callable[[bytes, float], Awaitable[bytes]]
+) -> list[Reply]:
+    """Implement `Sandbox.ask`. `relay` runs the script with this input and timeout, and returns its output."""
+    relayed = await relay(b"".join(_sent(one) + b"\0" for one in requests), each_s * len(requests) + 60)
+    replies = await asyncio.to_thread(lambda: [_reply(one) for one in relayed.split(b"\0")[:-1]])
+    if not bool(requests) <= len(replies) <= len(requests):
+        raise DriverError(
+            f"{host}: the sandbox responded to {len(replies)} of {len(requests)} requests",
+            remedy="start the comparison again",
+        )
+    return replies
+
+
+def select_query_settings(own: bytes, name: str) -> bytes:
+    """Return only those settings of the node that decide what it answers. The agent adds all others."""
+    found = {key: one for key, one in SettingsFile(own, name).settings.items() if decides_answers(key)}
+    values = {key: one.words[0] if len(one.words) == 1 else list(one.words) for key, one in found.items() if one.words}
+    return "".join(f"{key}: {json.dumps(value)}\n" for key, value in values.items()).encode() or b"{}\n"
+
+
+def _sent(request: Request) -> bytes:
+    """An engine repeats a warning only for a request with a new X-Opaque-Id."""
+    body = (request.body if isinstance(request.body, str) else json.dumps(request.body)) if request.body else ""
+    content = body.encode()
+    head = (
+        f"{request.method} {request.path} HTTP/1.1",
+        "Host: sandbox",
+        "Connection: close",
+        "Content-Type: application/json",
+        f"X-Opaque-Id: {uuid.uuid4().hex}",
+        f"Content-Length: {len(content)}",
+    )
+    return "\r\n".join((*head, "", "")).encode() + content
+
+
+class _Parts:
+    """What the parser of HTTP finds."""
+
+    def __init__(self) -> None:
+        self.warnings: list[str] = []
+        self.body = bytearray()
+        self.whole = False
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        if name.lower() == b"warning" and (found := _WARNING.match(value.decode(errors="replace"))):
+            self.warnings.append(_ESCAPE.sub(r"\1", found[1]))
+
+    def on_body(self, body: bytes) -> None:
+        self.body += body
+
+    def on_message_complete(self) -> None:
+        self.whole = True
+
+
+def _reply(raw: bytes) -> Reply:
+    parts: Any = _Parts()
+    parser = HttpResponseParser(parts)
+    try:
+        parser.feed_data(raw)
+        if not parts.whole:
+            return Reply(too_large=bool(parts.body))
+        body = json.loads(parts.body.decode(errors="replace") or "{}")
+    except (HttpParserError, ValueError, RecursionError):
+        return Reply()
+    return Reply(parser.get_status_code(), body, tuple(parts.warnings))

@@ -1,0 +1,81 @@
+"""Rules about nodes in containers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from shardlift.model import Finding, NodeSeen, TaskKind
+from shardlift.model.containers import advise_data_mount
+from shardlift.model.readiness import DataMount
+from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
+from shardlift.text.printed import command
+
+_IN_MEMORY = frozenset({"tmpfs", "ramfs"})
+
+
+def data_outlives_container(rule_input: RuleInput) -> Iterator[Finding]:
+    """A node in a container has its data on a volume or a bind mount.
+
+    Upgrading a container recreates it, which deletes its own file system. The rule blocks an upgrade, and warns before
+    a restart. It only warns about a deb or rpm inside a container, because that can be upgraded in place. Data on tmpfs
+    always blocks.
+    """
+    ready = rule_input.seen.readiness
+    if ready is None or not rule_input.operated or rule_input.hosts or rule_input.hosts_later:
+        return  # Shardlift inspects these hosts itself
+    for node in rule_input.to_stop:
+        member = rule_input.seen.node(node.name)
+        if member is not None and node.name in ready.containers:
+            for mount in ready.data_mounts.get(node.name, ()):
+                yield from _check_mount(rule_input, member, mount)
+
+
+def _check_mount(rule_input: RuleInput, member: NodeSeen, mount: DataMount) -> Iterator[Finding]:
+    if mount.file_system in _IN_MEMORY:
+        yield blocks(
+            member.name,
+            reason="the node's data is in memory, and stopping the container deletes it",
+            evidence=f"{mount.path} is on {mount.file_system}",
+            remedy="take a snapshot, mount a volume at the data path, and restore the snapshot",
+        )
+    elif mount.mount_point == "/":
+        directory = mount.path.removesuffix("/nodes/0")
+        container = member.reported_name or member.name if member.named_by_container else "CONTAINER"
+        yield (blocks if not member.from_package and rule_input.kind is TaskKind.UPGRADING else warns)(
+            member.name,
+            reason="the node's data is inside its container, and recreating the container deletes it",
+            evidence=f"{directory} is on the root file system ({mount.file_system})",
+            remedy=advise_data_mount(container, directory, "./data"),
+        )
+
+
+def cluster_stays_reachable(rule_input: RuleInput) -> Iterator[Finding]:
+    """Warns if Shardlift reaches several nodes in containers through only one URL.
+
+    Usually only one container publishes its port. Shardlift cannot observe a rolling task while that node is down.
+    """
+    ready, cluster = rule_input.seen.readiness, rule_input.cluster
+    if cluster.id and ready and ready.endpoints == 1 < len(cluster.nodes) and ready.containers:
+        yield warns(
+            reason="the cluster is unreachable while the node behind its only URL is down",
+            evidence=f"Shardlift has one URL for {len(cluster.nodes)} nodes",
+            remedy="unless that URL is a load balancer, adopt the cluster again with the URLs of several nodes, "
+            f"or with `{command('shardlift cluster adopt {} --compose DIRECTORY', cluster.name)}`",
+        )
+
+
+def compose_project_ready(rule_input: RuleInput) -> Iterator[Finding]:
+    """With `--compose`: the files describe what is running, and each container can be recreated without loss.
+
+    `shardlift docs compose#requirements` lists what blocks and what warns.
+    """
+    yield from dict.fromkeys(finding for host in rule_input.hosts.values() for finding in host.findings)
+    published = [name for name, host in rule_input.hosts.items() if host.publishes_port]
+    stopping = {node.name for node in rule_input.to_stop}
+    if len(published) == 1 < len(rule_input.hosts) and published[0] in stopping and not rule_input.downtime:
+        yield warns(
+            published[0],
+            reason="clients outside Docker lose access while this node restarts",
+            evidence="no other node publishes its HTTP port",
+            remedy="let the clients retry, or publish a second node's port and add it to their configuration",
+        )

@@ -1,0 +1,90 @@
+"""Finds out how to reach the cluster in a Compose project."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from urllib.parse import urlsplit
+
+from shardlift.config.settings import Settings
+from shardlift.engine.rest import enter, identify_nodes
+from shardlift.errors import UsageError
+from shardlift.hosts.compose.connection import ComposeConnection
+from shardlift.hosts.compose.discovery import detect_scheme, discover_project
+from shardlift.hosts.compose.docker import Docker
+from shardlift.model import Access, NodeSeen
+from shardlift.model.access import ComposeProject
+from shardlift.service.clusters.discovered import DiscoveredCluster
+from shardlift.text.readable import some
+
+
+async def discover_compose_cluster(access: Access, settings: Settings) -> DiscoveredCluster:
+    """Read the cluster through its containers. A URL in `access` selects the service if there are several clusters."""
+    assert access.ssh is not None and access.compose is not None, "the request has a project"  # noqa: PT018
+    if access.fingerprint is not None:
+        raise UsageError(
+            "a fingerprint is not needed with --compose, because Shardlift connects inside the container",
+            field="--fingerprint",
+            remedy="leave it out",
+        )
+    connection = ComposeConnection(access.ssh, access.compose, settings)
+    try:
+        project = await discover_project(connection.host, access.compose)
+        docker = Docker(connection.host, project, retry_s=0)
+        selected = _select_services(access, project)
+        try:
+            urls = {
+                service: f"{await detect_scheme(docker, service, node.port)}://{service}:{node.port}"
+                for service, node in project.nodes.items()
+            }
+        except OSError as error:
+            raise UsageError(
+                f"cannot connect to a node through `docker exec`: {error.strerror or 'timeout'}",
+                remedy="check that the image has bash, and that the node listens on loopback or its own host name",
+            ) from None
+        access = replace(access, urls=tuple(urls[one] for one in selected), unverified=access.ca_pem is None)
+        engine, _ = await enter(access, docker.connect)
+        async with engine:
+            access = replace(access, cluster_uuid=await engine.cluster_uuid())
+            members, places = await engine.nodes(), await engine.places()
+            cluster_settings = await engine.settings(defaults=True)
+        services = await identify_nodes(access, urls, docker.connect)
+    finally:
+        await connection.close()
+    _require_all_inside(members, services)
+    # A container ID would change with the next container.
+    names = {one.id: services[one.name] if one.named_by_container else one.name for one in members}
+    nodes = {names[one.id]: project.nodes[services[one.name]] for one in members}
+    node_urls = {name: urls[node.service] for name, node in nodes.items()}
+    return DiscoveredCluster(
+        replace(access, urls=tuple(node_urls.values()), compose=replace(project, nodes=nodes)),
+        tuple(replace(one, name=names[one.id]) for one in members),
+        cluster_settings,
+        node_urls,
+        {names[one.id]: places[one.name][2] for one in members},
+        dict.fromkeys(nodes, "compose"),
+        silent=(),
+        reached=len(nodes),
+    )
+
+
+def _select_services(access: Access, project: ComposeProject) -> list[str]:
+    named = [urlsplit(url).hostname or "" for url in access.urls]
+    by_host = {service.lower(): service for service in project.nodes}
+    if unknown := [host for host in named if host not in by_host]:
+        raise UsageError(
+            f"with --compose, a URL only selects a service, and {unknown[0]} is none with a node",
+            field="URL",
+            value=access.urls[named.index(unknown[0])],
+            remedy=f"leave out the URL, or give one such as http://{next(iter(project.nodes))}",
+        )
+    return [by_host[host] for host in named] or list(project.nodes)
+
+
+def _require_all_inside(members: Sequence[NodeSeen], services: Mapping[str, str]) -> None:
+    if outside := [member.name for member in members if member.name not in services]:
+        raise UsageError(
+            f"the cluster has nodes outside this Compose project: {some(outside)}",
+            field="--compose",
+            remedy="adopt the cluster by its URL without --compose, and upgrade it with --by-hand or --host-command",
+        )

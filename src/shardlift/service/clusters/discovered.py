@@ -1,0 +1,48 @@
+"""The input of an adoption, and what it reads about the cluster before it stores anything."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+
+from shardlift.errors import UsageError
+from shardlift.model import Access, ClusterSettings, NodeSeen, SshLogin
+from shardlift.model.access import ComposeProject
+from shardlift.system.machine import read_machine_id
+
+_HOST = re.compile(r"\w[\w.-]{0,254}|[\da-fA-F]{0,4}(:[\da-fA-F.]{0,15}){2,7}")
+
+
+@dataclass(frozen=True, slots=True)
+class DiscoveredCluster:
+    """`urls`, `folders` and `kinds` are by node name. `silent`, `reached`: see `Adopted`."""
+
+    access: Access
+    members: tuple[NodeSeen, ...]
+    settings: ClusterSettings
+    urls: Mapping[str, str]
+    folders: Mapping[str, Mapping[str, str]]
+    kinds: Mapping[str, str]
+    silent: tuple[str, ...]
+    reached: int
+
+
+def with_hosts(access: Access, login: SshLogin | None, *, here: bool, project: ComposeProject | None) -> Access:
+    """Return the access with the way to its hosts: SSH, this machine, or neither. Raises UsageError."""
+    if not access.urls and project is None:
+        raise UsageError("the URL is missing", field="urls", remedy="give one, or the directory of a Compose project")
+    if project is not None and not project.directory.isprintable():
+        raise UsageError("the directory's name has control characters", field="compose", remedy="rename it")
+    if project is not None and project.host and not _HOST.fullmatch(project.host):
+        raise UsageError(
+            "the Docker host is neither a name nor an address",
+            field="--ssh",
+            value=project.host,
+            remedy="give only the host, and set its port in your SSH configuration",
+        )
+    if here and project is not None and project.host:
+        raise UsageError(f"the project is on {project.host}, not here", field="here", remedy="give only one of them")
+    if here or (project is not None and not project.host):
+        login = SshLogin(None, login.sudo_password if login else None, machine=read_machine_id())
+    return replace(access, ssh=login or (SshLogin() if project else None), compose=project)

@@ -1,0 +1,169 @@
+"""A private Docker engine with a registry and an SSH server, in its own network and mount namespaces. Needs root.
+
+Its programs are unpacked instead of installed, so this machine gets no Docker service.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.hosts import base
+from tests.hosts.rack import _end, _enter_network, _groups, _processes, _start
+from tests.support import needs
+
+REGISTRY, SSH_HOST = "localhost:5000", "docker-host"
+_PACKAGES = ("docker.io", "containerd", "runc", "docker-registry", "openssh-server")
+_LIBRARIES = ("iproute2", "iptables", "procps", "libdevmapper1.02.1", "libseccomp2", "libwrap0", "openssh-client")
+_TIMEOUT_S = 600
+_NAMESPACES = """
+mount -t tmpfs tmpfs /run && mkdir /run/sshd && mount -t cgroup2 cgroup2 /sys/fs/cgroup
+mkdir -p "$0/etc" "$0/work" && mount -t overlay -o "lowerdir=/etc,upperdir=$0/etc,workdir=$0/work" overlay /etc
+rm -rf /etc/docker && ip link set lo up
+grep -q ^sshd: /etc/passwd || echo sshd:x:65533:65534::/run/sshd:/bin/false >>/etc/passwd
+echo "ops:x:4321:4321::$0/ops:/bin/sh" >>/etc/passwd && echo ops:x:4321: >>/etc/group
+touch "$0/ready" && exec sleep infinity
+"""
+
+
+def _unpack_programs(folder: Path) -> None:
+    base.need(*_LIBRARIES)
+    base._apt("download", *_PACKAGES, folder=folder)
+    for package in folder.glob("*.deb"):
+        subprocess.run(["dpkg", "-x", package, folder], check=True)
+    conda = [needs.micromamba(), "create", "-qy", "-r", folder / "conda", "-p", folder / "compose", "-c", "conda-forge"]
+    subprocess.run([*conda, "--no-deps", "docker-compose"], check=True, timeout=_TIMEOUT_S, stdout=subprocess.DEVNULL)
+    shutil.copy(folder / "compose/bin/docker-compose", folder / "usr/bin")
+    for name in ("conda", "compose"):
+        shutil.rmtree(folder / name)
+
+
+def find_programs() -> Path:
+    """Return the directory with `usr/bin/docker` and the others. The first call downloads them."""
+    return base.complete(base.cache() / "docker-programs", _unpack_programs)
+
+
+@dataclass(frozen=True)
+class DockerEngine:
+    home: Path
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """The variables with which `docker` reaches this engine, and no other."""
+        return {
+            "PATH": f"{find_programs()}/usr/bin:{os.environ['PATH']}",
+            "DOCKER_HOST": f"unix://{self.home}/docker.sock",
+            "DOCKER_CONFIG": str(self.home / "client"),
+            "DOCKER_CONTEXT": "",
+            "DOCKER_BUILDKIT": "0",
+        }
+
+    @property
+    def _group(self) -> Path:
+        return _groups() / f"docker{str(self.home).replace('/', '-')}"
+
+    def run(self, *arguments: object, stdin: bytes = b"", cwd: Path | None = None, check: bool = True) -> str:
+        """Run `docker`, and return its output and its errors."""
+        result = subprocess.run(
+            [find_programs() / "usr/bin/docker", *map(str, arguments)], input=stdin, cwd=cwd, check=False,
+            env=os.environ | self.environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=_TIMEOUT_S,
+        )  # fmt: skip
+        output = result.stdout.decode(errors="replace")
+        assert not (check and result.returncode), f"docker {arguments}: {output}"
+        return output
+
+    def inside(self, *command: object) -> list[str]:
+        """Return a command line that runs in the engine's namespaces."""
+        (holder,) = _processes(self._group / "namespaces")
+        return ["nsenter", "-t", str(holder), "--mount", "--net", "--", *map(str, command)]
+
+    def create(self) -> None:
+        programs, log = find_programs() / "usr", self.home / "engine.log"
+        (self.home / "client/cli-plugins").mkdir(parents=True)
+        (self.home / "client/cli-plugins/docker-compose").symlink_to(programs / "bin/docker-compose")
+        _start(self._group / "namespaces", "unshare", "--mount", "--net", "sh", "-ec", _NAMESPACES, self.home, log=log)
+        self._wait_for(lambda: (self.home / "ready").exists())
+        registry = self.home / "registry.yml"
+        storage = f"{{filesystem: {{rootdirectory: {self.home}/registry}}}}"
+        registry.write_text(f"{{version: 0.1, http: {{addr: '{REGISTRY}'}}, storage: {storage}}}")
+        _start(self._group / "others", *self.inside(programs / "bin/docker-registry", "serve", registry), log=log)
+        _start(self._group / "others", *self.inside(programs / "sbin/sshd", "-Def", self._configure_ssh()), log=log)
+        self.boot()
+
+    def boot(self) -> None:
+        """Start Docker. Containers with a restart policy start with it."""
+        path = f"PATH={find_programs()}/usr/bin:{find_programs()}/usr/sbin:/usr/sbin:/usr/bin"
+        daemon = self.inside(
+            "env", "-i", path, "dockerd", "--host", f"unix://{self.home}/docker.sock", "--group=4321",
+            "--data-root", self.home / "data", "--cgroup-parent", f"/{self._group.name}/engine", "--dns=127.0.0.1",
+            "--exec-opt", "native.cgroupdriver=cgroupfs", "--exec-root", f"/run/docker-{time.monotonic_ns()}",
+            "--pidfile", f"/run/docker-{time.monotonic_ns()}.pid",
+        )  # fmt: skip
+        _start(self._group / "engine/daemon", *daemon, log=self.home / "engine.log")
+        self._wait_for(lambda: "Server:" in self.run("version", check=False))
+
+    def power_off(self) -> None:
+        """Kill Docker and all containers without warning."""
+        _end(self._group / "engine")
+
+    def remove(self) -> None:
+        _end(self._group)
+        shutil.rmtree(self.home)
+
+    @contextmanager
+    def network(self) -> Iterator[None]:
+        """Put this thread and its children on the network with the published ports and the SSH server."""
+        (holder,) = _processes(self._group / "namespaces")
+        with Path("/proc/thread-self/ns/net").open() as own, Path(f"/proc/{holder}/ns/net").open() as ours:
+            _enter_network(ours.fileno())
+            try:
+                yield
+            finally:
+                _enter_network(own.fileno())
+
+    def _configure_ssh(self) -> Path:
+        """Let the user `ops` log in. Its group has access to Docker."""
+        key, home = base.key(), self.home
+        (home / "ops").mkdir()
+        shutil.copy(key.with_suffix(".pub"), home / "authorized_keys")
+        (home / "authorized_keys").chmod(0o644)
+        os.chown(home / "ops", 4321, 4321)
+        variables = self.environment | {"PATH": f"{find_programs()}/usr/bin:/usr/bin:/bin"}
+        (home / "sshd_config").write_text(
+            f"ListenAddress 127.0.0.1\nHostKey {key}\nAuthorizedKeysFile {home}/authorized_keys\nStrictModes no\n"
+            f"PidFile none\nSetEnv {' '.join(f'{name}={value}' for name, value in variables.items() if value)}\n"
+        )
+        (home / "known_hosts").write_text(f"127.0.0.1 {key.with_suffix('.pub').read_text()}")
+        (home / "ssh_config").write_text(
+            f"Host {SSH_HOST}\nHostName 127.0.0.1\nIdentityFile {key}\nUserKnownHostsFile {home}/known_hosts\n"
+        )
+        return home / "sshd_config"
+
+    def _wait_for(self, condition) -> None:
+        deadline_s = time.monotonic() + 120
+        while not condition():
+            assert time.monotonic() < deadline_s, (self.home / "engine.log").read_text()[-3000:]
+            time.sleep(0.1)
+
+
+@contextmanager
+def running_engine() -> Iterator[DockerEngine]:
+    """Yield a new engine. If DOCKER_TEST_DIR names one that is running, use that, so that its images are built once."""
+    needs.root()
+    if reused := os.environ.get("DOCKER_TEST_DIR"):
+        yield DockerEngine(Path(reused))
+        return
+    engine = DockerEngine(Path(tempfile.mkdtemp(prefix="shardlift-docker-")))
+    engine.home.chmod(0o755)
+    try:
+        engine.create()
+        yield engine
+    finally:
+        engine.remove()

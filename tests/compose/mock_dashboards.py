@@ -1,0 +1,55 @@
+"""A mock of Kibana and OpenSearch Dashboards. It runs in a container, and migrates nothing.
+
+Its responses follow the source of their `/api/status` routes. Until it has found compatible nodes, it responds with 503
+to everything. Afterwards, Kibana reports a problem with 503, and Dashboards with 200 and the state `red`.
+"""
+
+import json
+import os
+import re
+import signal
+import ssl
+import sys
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from urllib.request import Request, urlopen
+
+
+def is_compatible() -> bool:
+    """Return whether all nodes have this major version, and none has an older minor one."""
+    major, minor = map(int, os.environ["VERSION"].split(".")[:2])
+    hosts = os.environ.get("OPENSEARCH_HOSTS") or os.environ["ELASTICSEARCH_HOSTS"]
+    headers = {"Authorization": os.environ.get("AUTHORIZATION", "")}
+    for url in re.findall(r"https?://[\w.:-]+", hosts):
+        request = Request(f"{url}/_nodes/_all/none", headers=headers)
+        with suppress(OSError), urlopen(request, timeout=5, context=ssl._create_unverified_context()) as response:
+            versions = [node["version"].split(".") for node in json.load(response)["nodes"].values()]
+            return all(int(one[0]) == major and int(one[1]) >= minor for one in versions)
+    return False
+
+
+class Status(BaseHTTPRequestHandler):
+    has_started = False
+
+    def do_GET(self) -> None:
+        compatible = is_compatible()
+        Status.has_started |= compatible and os.environ.get("STUCK_VERSION") != os.environ["VERSION"]
+        if not Status.has_started:
+            status, body = 503, "server is not ready yet"
+        elif os.environ["PRODUCT"] == "kibana":
+            overall = {"level": "available" if compatible else "unavailable"}
+            status, body = 200 if compatible else 503, json.dumps({"status": {"overall": overall}})
+        else:
+            overall = {"state": "green" if compatible else "red"}
+            status, body = (
+                200,
+                json.dumps({"version": {"number": os.environ["VERSION"]}, "status": {"overall": overall}}),
+            )
+        self.send_response(status)
+        self.end_headers()
+        self.wfile.write(body.encode())
+
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    HTTPServer(("0.0.0.0", 5601), Status).serve_forever()
