@@ -15,7 +15,7 @@ UV := $(BIN)/python tools/uv.py pip install --quiet --python $(LOWEST)/bin/pytho
 CORES := $(shell nproc 2>/dev/null || echo 2)
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-unit test-flows test-docs test-real test-page docs pictures test-ssh test-safety test-long test-trials test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients test-lowest try-new-systems check serve sim bench-moves bench-api bench-check bench-check-url bench-hosts bench-downtime bench-compare bench-many-hosts bench-large bench-pages bench-emulator bench-workers wheel bundle release-notes lock clean
+.PHONY: help setup demo test test-unit test-flows test-docs test-real test-page docs pictures test-ssh test-docker test-safety test-long test-trials test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-compose test-clients test-lowest try-new-systems check serve sim bench-moves bench-api bench-check bench-check-url bench-hosts bench-downtime bench-compose bench-compare bench-many-hosts bench-large bench-pages bench-emulator bench-workers wheel bundle release-notes lock clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1|\2/p' Makefile | while IFS='|' read -r name text; do printf '%-22s %s\n' "$$name" "$$text"; done
@@ -55,7 +55,7 @@ test-docs: $(STAMP) ## run the commands of the manual, page by page
 test-real: $(STAMP) ## real programs: the rollback of a node, PostgreSQL, attacks, the wheel, and all of test-page
 	@$(PROGRAMS) git openssl postgresql chromium
 	@echo "== test-real: the first run fetches the engines"
-	@$(PYTEST) tests/real --ignore tests/real/hosts --postgresql -n $$(($(CORES) + 1)) --dist worksteal $(ARGS)
+	@$(PYTEST) tests/real --ignore tests/real/hosts --ignore tests/real/compose --postgresql -n $$(($(CORES) + 1)) --dist worksteal $(ARGS)
 
 test-page: $(STAMP) ## the page in Chromium: each state by clicks, and without barriers
 	@$(PROGRAMS) chromium
@@ -74,13 +74,17 @@ test-ssh: $(STAMP) ## real hosts over SSH: comparison, rehearsal, upgrade under 
 	@echo "== test-ssh: the first run makes three hosts and their packages, which takes minutes"
 	@$(PYTEST) tests/real/hosts -n 0 --timeout 3600 $(ARGS)
 
+test-docker: $(STAMP) ## a real node in a Compose project is upgraded and rolled back, on a private Docker engine; needs root
+	@echo "== test-docker: the first run downloads Docker and builds two images"
+	@$(PYTEST) tests/real/compose -n 0 --timeout 3600 $(ARGS)
+
 test-safety: $(STAMP) ## the simulator finds each planted bug, and workers take over from failed ones
 	@$(PROGRAMS) postgresql
 	@$(PYTEST) tests/long/trials/test_sim_trials.py -n auto $(ARGS)
 	@$(PYTEST) tests/long/workers/test_small_fleet.py -n 0 $(ARGS)
 
 test-long: ## all that CI leaves out: hours
-	@$(MAKE) --keep-going test-lowest test-trials test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-clients
+	@$(MAKE) --keep-going test-lowest test-trials test-alerts test-engines test-moves test-hops test-adopted test-workers test-hosts test-compose test-clients
 	@$(MAKE) sim SEEDS=2300
 	@$(MAKE) sim SEEDS=500 ARGS="--first 1000000"
 	@$(MAKE) sim SEEDS=500 ARGS="--first 3000000"
@@ -112,6 +116,9 @@ test-workers: $(STAMP) ## three workers on PostgreSQL upgrade 200 simulated and 
 test-hosts: bundle ## real hosts under faults, with systemd, SSH, apt, dnf and archives; needs root
 	@$(PROGRAMS) chromium
 	@$(PYTEST) tests/long/hosts -n 0 --timeout 3600 $(ARGS)
+
+test-compose: $(STAMP) ## Compose projects with both engines, under faults, and each refusal; needs root
+	@$(PYTEST) tests/long/compose -n 0 --timeout 7200 $(ARGS)
 
 test-clients: $(STAMP) ## the SDKs of Python, Go and Node and otcextensions on real hosts; needs root (ARGS="-k simulated": does not)
 	@$(PROGRAMS) go node
@@ -171,6 +178,10 @@ bench-hosts: $(STAMP) ## an Ansible playbook and Shardlift upgrade the same clus
 bench-downtime: $(STAMP) ## the downtime of one real node, with a plain script and with Shardlift; needs root (ARGS="--rounds 1")
 	@echo "== bench-downtime: six upgrades of one host, under a client; each takes a minute"
 	@PYTHONPATH=. $(BIN)/python tools/bench_downtime.py $(ARGS)
+
+bench-compose: $(STAMP) ## the downtime of one real node, with `docker compose up -d` and with Shardlift; needs root (ARGS="--rounds 1")
+	@echo "== bench-compose: six upgrades of one container, under a client; each takes a minute"
+	@PYTHONPATH=. $(BIN)/python tools/bench_compose.py $(ARGS)
 
 bench-compare: $(STAMP) ## time and memory of a comparison on a real host, also with ten times the data; needs root
 	@echo "== bench-compare: two comparisons of ten indices; each takes minutes"

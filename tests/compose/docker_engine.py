@@ -89,7 +89,7 @@ class DockerEngine:
         (self.home / "client/cli-plugins").mkdir(parents=True)
         (self.home / "client/cli-plugins/docker-compose").symlink_to(programs / "bin/docker-compose")
         _start(self._group / "namespaces", "unshare", "--mount", "--net", "sh", "-ec", _NAMESPACES, self.home, log=log)
-        self._wait_for(lambda: (self.home / "ready").exists())
+        self._wait_for((self.home / "ready").exists)
         registry = self.home / "registry.yml"
         storage = f"{{filesystem: {{rootdirectory: {self.home}/registry}}}}"
         registry.write_text(f"{{version: 0.1, http: {{addr: '{REGISTRY}'}}, storage: {storage}}}")

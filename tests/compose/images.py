@@ -13,7 +13,10 @@ from tests.engine import full_distribution, secured
 from tests.hosts import base, fake_release
 
 HELPER = f"{REGISTRY}/library/debian:12-slim"
-_UNUSED = ("./usr/share/doc", "./usr/share/locale", "./usr/share/man", "./var/lib/apt", "./var/cache")
+_UNUSED = (
+    "doc", "man", "./usr/share/locale", "./var/lib/*", "./var/cache", "./usr/lib/file", "perl", "systemd",
+    "libicu*", "libperl*", "libpython*", "dist-packages", "gconv", "*dnf*", "*rpm*", "*apt-pkg*",
+)  # fmt: skip
 _ENTRYPOINT = r"""#!/bin/bash
 case $1 in opensearch | elasticsearch) ;; *) exec "$@" ;; esac
 umask 002
@@ -53,6 +56,10 @@ def build_engine(docker: DockerEngine, reference: str, unpack: Unpack = full_dis
 
     def fill(context: Path) -> str:
         home = unpack(reference, context).rename(context / "engine")
+        if (jdk := home / "jdk").is_symlink() and jdk.readlink().is_absolute():
+            source = jdk.readlink()
+            jdk.unlink()
+            shutil.copytree(source, jdk, ignore_dangling_symlinks=True, ignore=shutil.ignore_patterns("jmods"))
         for name in ("data", "logs", "plugins", "config/jvm.options.d"):
             (home / name).mkdir(exist_ok=True)
         if (defaults := home / "plugins/opensearch-security/config").exists():

@@ -74,7 +74,7 @@ class Application:
     def install(self) -> None:
         self.add_user()
         self._install_products()
-        self._install_orders()
+        self.install_orders(with_ilm=not self._is_opensearch)
         if self._is_opensearch:
             self._install_events()
             self._install_vectors()
@@ -104,13 +104,13 @@ class Application:
         for number in range(1, _COUNT + 1):
             self.user(f"PUT products/_doc/{number}", {"brand": "ACME", "price": number})
 
-    def _install_orders(self) -> None:
-        """A series of indices behind a write alias, with a legacy template."""
+    def install_orders(self, *, with_ilm: bool = False) -> None:
+        """A series of indices behind a write alias, with a legacy template. Without ILM, it needs no module."""
         settings: dict[str, object] = dict(_ONE_SHARD)
-        if not self._is_opensearch:
+        if with_ilm:
             self.admin("PUT _ilm/policy/orders", {"policy": {"phases": {"delete": _delete_after("365d")}}})
             settings |= {"lifecycle.name": "orders", "lifecycle.rollover_alias": ORDERS}
-        mappings = self._mappings(code={"type": "keyword"})
+        mappings = self._mappings(code=_KEYWORD) if with_ilm else {"properties": {"code": _KEYWORD}}
         self.admin("PUT _template/orders", {"index_patterns": ["orders-*"], "settings": settings, "mappings": mappings})
         self.admin("PUT orders-000001", {"aliases": {ORDERS: {"is_write_index": True}}})
 
@@ -131,12 +131,15 @@ class Application:
     def check(self, *, rollover: bool = True) -> None:
         """Assert that every feature works."""
         self._check_products()
-        self._check_series(ORDERS, rollover=rollover)
+        self.check_orders(rollover=rollover)
         if self._is_opensearch:
             self._check_series(EVENTS, rollover=rollover)
             self.user(f"POST {VECTORS}/_refresh")
             nearest = {"query": {"knn": {"at": {"vector": [2.1, 2.1], "k": 2}}}, "size": 2}
             assert _ids(self.user(f"POST {VECTORS}/_search", nearest)) == ["2", "3"]
+
+    def check_orders(self, *, rollover: bool = True) -> None:
+        self._check_series(ORDERS, rollover=rollover)
 
     def _check_products(self) -> None:
         self.user("PUT products/_doc/new?refresh=true", {"brand": "Other", "price": 5000})

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import json
+import os
 import secrets
 import shutil
 import zlib
@@ -24,6 +25,8 @@ class DataPaths:
         commits = [json.loads((node / _COMMIT).read_text()) for node in self._nodes if (node / _COMMIT).exists()]
         for commit in commits:
             if _parse(commit["version"]) > _parse(version):
+                if refusals := os.environ.get("FAKE_ENGINE_REFUSALS"):  # a container's log does not outlive it
+                    Path(refusals).touch()
                 raise SystemExit(
                     "java.lang.IllegalStateException: "
                     f"cannot downgrade a node from version [{commit['version']}] to version [{version}]"

@@ -11,6 +11,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import signal
 import ssl
 import sys
 import threading
@@ -96,7 +97,7 @@ class Node:
         self.own: Json = {
             "id": self.disk.node_id,
             "build_type": build_type,
-            "data_paths": self.paths,
+            "data_paths": {path: _describe_mount(path) for path in self.paths},
             "name": settings.get("node.name", os.uname().nodename),
             "ephemeral_id": uuid.uuid4().hex[:22],
             "address": self.address,
@@ -113,6 +114,8 @@ class Node:
         self.lock = threading.RLock()
         self.alive: dict[str, Json] = {}
         alone = settings.get("discovery.type") == "single-node"
+        for table in self.state["indices"].values() if alone else ():  # a new container has another name
+            table["nodes"][:1] = [self.own["name"]]
         self.seeds = [] if alone else [one for one in settings.get("discovery.seed_hosts", []) if one != self.address]
         self.majority = (len(self.seeds) + 1) // 2 + 1
         self.watched: set[str] = set()
@@ -235,6 +238,13 @@ class Node:
 
 def _age(state: Json) -> tuple[int, int]:
     return state["term"], state["edition"]
+
+
+def _describe_mount(path: str) -> Json:
+    mounts = [line.split()[:3] for line in Path("/proc/mounts").read_text().splitlines()]
+    around = [mount for mount in reversed(mounts) if Path(path).is_relative_to(mount[1])]
+    device, point, kind = max(around, key=lambda mount: len(mount[1]))
+    return {"mount": f"{point} ({device})", "type": kind}
 
 
 def _plugins(home: Path) -> list[Json]:
@@ -445,7 +455,7 @@ def _described(one: Json, *, flat: bool) -> Json:
         "settings": one["settings"] if flat else {"path": paths},
         "fs": {
             "total": {"total_in_bytes": 100 * _GIB, "available_in_bytes": 80 * _GIB},
-            "data": [{"path": f"{path}/nodes/0"} for path in one["data_paths"]],
+            "data": [{"path": f"{path}/nodes/0", **mount} for path, mount in one["data_paths"].items()],
         },
         "thread_pool": {pool: {"queue": 0, "rejected": 0} for pool in ("search", "write")},
         "indices": {"shards": {}},
@@ -564,6 +574,8 @@ def main(words: list[str]) -> None:
     home = Path(properties["opensearch.path.home"])
     settings, folder = configuration(words, home), Path(os.environ["OPENSEARCH_PATH_CONF"])
     create_keystore(folder)
+    if os.getpid() == 1:  # the first process of a container ignores signals without a handler
+        signal.signal(signal.SIGTERM, lambda *_: os._exit(143))
     node = Handler.node = Node(settings, home, properties["opensearch.distribution.type"])
     servers = [Server((node.address, 9300), Transport), Server((node.address, 9200), Rest)]
     if settings.get("plugins.security.ssl.http.enabled"):

@@ -36,7 +36,7 @@ _DOWNTIME = f"{_REAL}test_the_runbook_of_a_downtime_is_followed"
 _LINE = "long/hosts/test_printed_line.py::test_the_printed_line_upgrades_a_host_and_starts_its_engine_once"
 _UNIT = f"{_HOSTS}test_a_unit_that_would_not_start_does_afterwards"
 _MODULE = "the archives for tests lack the module {}"
-_AGENT = "long/hosts/test_agent.py::"
+_AGENT, _COMPOSE = "long/hosts/test_agent.py::", "long/compose/"
 _REBUILD = "long/engines/test_reindexing.py::test_the_remedies_of_a_taken_name_and_of_a_block_that_stays"
 _ARCHIVED = f"{_REAL}test_the_printed_requests_remove_archived_cluster_settings"
 _RESTORES, _NO_ISM = "long/engines/test_application_restores.py::", "ISM, of which no build is available"
@@ -137,7 +137,9 @@ LEDGER: dict[str, Tried | Untried] = {
         "long/hosts/test_printed_line.py::test_the_printed_line_takes_a_canary_back_once_it_has_no_initial_masters",
         but="dnf and plugins",
     ),
-    "of_cluster._repairs": Tried(2, f"{_HOSTS}test_the_commands_of_the_page_show_why_an_engine_ended_and_start_it"),
+    "of_cluster._repairs": Tried(
+        3, f"{_HOSTS}test_the_commands_of_the_page_show_why_an_engine_ended_and_start_it", but="Compose's logs"
+    ),
     "compatibility.install_command": Tried(2, f"{_HOSTS}test_the_printed_lines_install_the_agent_and_its_right"),
     "systemd.sh": Tried(1, f"{_AGENT}test_a_masked_and_a_missing_unit_are_named"),
     "next_start._password_found": Tried(2, _UNIT),
@@ -150,6 +152,12 @@ LEDGER: dict[str, Tried | Untried] = {
     "spare_fit.misfits": Untried(1, "the hosts of the tests share one kernel, so sysctl would change this machine"),
     "commands.sudo": Tried(1, f"{_AGENT}test_sudo_needs_no_terminal_after_the_printed_line"),
     "of_task._remedies": Untried(1, "it only searches files"),
+    # Commands on Docker hosts
+    "checks._check_container_files": Tried(1, f"{_COMPOSE}test_refusals.py::test_files_that_only_the_container_has"),
+    "containers.advise_data_mount": Tried(1, f"{_COMPOSE}test_refusals.py::test_data_inside_the_container"),
+    "dashboards._wait_until_ready": Tried(
+        1, f"{_COMPOSE}test_faults.py::test_dashboards_that_do_not_start_leave_the_nodes_upgraded"
+    ),
     # Commands on Shardlift's own machine
     "addresses.fingerprint": Tried(1, f"{_SHELL}test_the_fingerprint_of_openssl_is_understood"),
     "audit_export._append": Tried(1, f"{_SHELL}test_the_folder_of_the_audit_file_becomes_safe"),

@@ -31,6 +31,7 @@ from shardlift.model import (
     Version,
     VotingSeen,
 )
+from shardlift.model.readiness import DataMount
 from shardlift.planning.rules.lists import BATCH_RULES, NODE_RULES, PLAN_RULES, check_batches, check_node, check_plan
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.rules.unassigned import unexplained_unassigned
@@ -138,6 +139,10 @@ BLOCKS: dict[str, RuleInput] = {
         readiness=Readiness(hosts=(HostSeen(NAMES[0], {"gateway.recover_after_data_nodes": "3"}, 21, own_java=False),))
     ),
     "way_back_exists": with_downtime(keep_problems=None),
+    "data_outlives_container": rule_input(
+        operated=True,
+        readiness=Readiness(containers=frozenset(NAMES), data_mounts={NAMES[0]: (DataMount("/data", "/", "overlay"),)}),
+    ),
 }
 
 # rule -> a rule input for which only that rule has a finding, a warning
@@ -171,6 +176,8 @@ WARNS: dict[str, RuleInput] = {
         image=replace(NEW, engine=ES, version=Version(7, 17, 29)),
         readiness=Readiness(deprecations=(), date_formats={"events": ("YYYY-MM-dd",)}),
     ),
+    "cluster_stays_reachable": rule_input(readiness=Readiness(containers=frozenset(NAMES), endpoints=1)),
+    "compose_project_ready": rule_input(hosts={name: replace(HOST, publishes_port=name == NAMES[0]) for name in NAMES}),
     "downtime_needed": rule_input(IN_PLACE, downtime=True, keep_problems={}),
     "no_transient_settings": with_downtime(settings=ClusterSettings(transient={"indices.breaker.total.limit": "80%"})),
     "kept_files_fit": with_downtime(shards=(copy(NAMES[0], primary=True, size_bytes=800),)),

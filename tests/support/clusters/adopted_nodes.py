@@ -36,12 +36,17 @@ class FakeCluster:
         self.addresses = {name: f"127.0.0.1:{server.server_port}" for name, server in self.servers.items()}
         self.logins: set[str | None] = set()
         self.asked: list[str] = []
+        self._names: dict[str, str] = {}
         self.version = "8.19.0"
         self.repositories: dict[str, list[dict[str, object]]] = {}
 
     @property
     def url(self) -> str:
         return f"http://{self.addresses[NAMES[0]]}"
+
+    def rename(self, name: str, new: str) -> None:
+        """Let a node report another name. It keeps its ID."""
+        self._names[name] = new
 
     def answer(self, name: str, path: str) -> object:
         self.asked.append(path)
@@ -58,7 +63,11 @@ class FakeCluster:
             return {"persistent": {}, "transient": {}, "defaults": aware}
         if path.startswith("/_cluster/state"):
             nodes = {
-                f"id-{at}": {"name": one, "ephemeral_id": f"e{at}", "transport_address": f"127.0.0.1:930{at}"}
+                f"id-{at}": {
+                    "name": self._names.get(one, one),
+                    "ephemeral_id": f"e{at}",
+                    "transport_address": f"127.0.0.1:930{at}",
+                }
                 for at, one in enumerate(self.members)
             }
             return {"cluster_uuid": self.uuid, "master_node": "id-0", "nodes": nodes}
@@ -79,7 +88,7 @@ class FakeCluster:
 
     def _node(self, name: str) -> dict[str, object]:
         return {
-            "name": name,
+            "name": self._names.get(name, name),
             "version": self.version,
             "fs": {"total": {"total_in_bytes": (100 + NAMES.index(name)) << 30, "available_in_bytes": 1 << 30}},
             "build_type": "deb",

@@ -77,7 +77,7 @@ def ssh_login(ssh: str | None, sudo_password_file: str | None) -> Document | Non
                 "a sudo password is only for hosts that Shardlift logs in to",
                 field="--sudo-password-file",
                 value=sudo_password_file,
-                remedy="add --ssh USER@",
+                remedy="add --ssh USER@ or --here",
             )
         return None
     _refuse_password(ssh.partition("@")[0], "--ssh", "Shardlift logs in with your SSH keys")

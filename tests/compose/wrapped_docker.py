@@ -1,0 +1,125 @@
+"""Wrappers around `docker` and `sync` that log Shardlift's calls, and inject failures or actions of the user."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from tests.compose.docker_engine import find_programs
+from tests.compose.projects import Project
+from tests.hosts.installed_agent import INJECTED
+from tests.support.quick_start import Shardlift
+
+# A call is named after its verb: `stop`, `up:--no-start`, `helper:keep`, or `write:file`. A read is logged once
+# between two changes, because the number of polls varies. The relay and what it polls are left alone.
+_WRAPPER = r"""#!/bin/sh
+name=$1 previous= changes=yes
+case ${0##*/}:$1 in
+sync:*.json.new) name=write:state ;;
+sync:*/.shardlift.*) name=write:file ;;
+sync:* | docker:exec | docker:logs) exec REAL "$@" ;;
+docker:ps) test "$3" != --latest || exec REAL "$@" ;;
+esac
+for word; do
+    case $1:$previous:$word in
+    run:shardlift-host:*) name=helper:$word ;;
+    compose:*:config | compose:*:build | compose:*:--dry-run) name=$word && break ;;
+    compose:up:*) name=up:$word ;;
+    esac
+    previous=$word
+done
+case $name in config | --dry-run | ps | inspect | image* | info | top | diff | cp | run | volume) changes= ;; esac
+(
+    umask 0 && cd STATE && flock 9 || exit
+    test -z "$changes" || : >reads
+    grep -qsxe "$name" reads || printf '%s ' "$name" >>calls
+    test -n "$changes" || echo "$name" >>reads
+    test -e fault || exit 0
+    read -r mode trigger <fault
+    read -r calls <calls
+    if test -e failed; then
+        test "$mode" = permanent && grep -qxe "$name" failed || exit 0
+    elif test "$mode" = step; then
+        test -z "$changes" || echo "$name" >waiting
+        while test -e waiting; do sleep 0.02; done
+        exit 0
+    else
+        case " $calls" in *" $trigger") ;; *) exit 0 ;; esac
+    fi
+    echo "$name" >>failed
+    test "$mode" != pause || { while test -e fault; do sleep 0.05; done; exit 0; }
+    echo 'Error response from daemon: INJECTED' >&2
+    exit 1
+) 9<STATE && exec REAL "$@"
+"""
+
+
+@dataclass(frozen=True)
+class WrappedDocker:
+    """It has the methods of `InstalledAgent`. There is only one host, so they ignore that argument."""
+
+    project: Project
+
+    @property
+    def _state(self) -> Path:
+        return self.project.directory.with_name("wrapper")
+
+    def install(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        """Put the wrappers into the path of all later commands and servers."""
+        programs = self.project.directory.with_name("bin")
+        programs.mkdir()
+        self._state.mkdir()
+        self._state.chmod(0o777)  # files are written as their owner
+        for name, real in (("docker", find_programs() / "usr/bin/docker"), ("sync", shutil.which("sync"))):
+            text = _WRAPPER.replace("REAL", str(real)).replace("STATE", str(self._state)).replace("INJECTED", INJECTED)
+            (programs / name).write_text(text)
+            (programs / name).chmod(0o755)
+        monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
+
+    def reset(self, _host: str = "") -> None:
+        for file in self._state.iterdir():
+            file.unlink(missing_ok=True)
+
+    def inject(self, _host: str, *calls: str, permanent: bool = True) -> None:
+        self._set_fault("permanent" if permanent else "once", calls)
+
+    def pause_before(self, *calls: str) -> None:
+        """Let the last of these consecutive calls wait until `repair`."""
+        self._set_fault("pause", calls)
+
+    def step_through(self, process: Shardlift) -> Iterator[str]:
+        """Yield the name of each call that changes something, while it waits. Call `pause_always` first."""
+        waiting = self._state / "waiting"
+        while process.poll() is None:
+            if waiting.exists() and (name := waiting.read_text().strip()):
+                yield name
+                waiting.unlink()
+            time.sleep(0.02)
+
+    def pause_always(self) -> None:
+        self._set_fault("step", ())
+
+    @property
+    def has_triggered(self) -> bool:
+        return (self._state / "failed").exists()
+
+    def repair(self, _host: str = "") -> int:
+        (self._state / "fault").unlink(missing_ok=True)
+        return len((self._state / "failed").read_text().split()) if self.has_triggered else 0
+
+    def wait_for_cleanup(self, _host: str = "") -> None:
+        """Wait until the cleanup that follows a successful task has run, or a call has failed."""
+        self.project.wait_for(lambda: self.has_triggered or self.project.is_idle(), 120)
+
+    def list_calls(self, _host: str = "") -> list[str]:
+        return (self._state / "calls").read_text().split()
+
+    def _set_fault(self, mode: str, calls: tuple[str, ...]) -> None:
+        self.reset()
+        (self._state / "fault").write_text(f"{mode} {' '.join(calls)}\n")

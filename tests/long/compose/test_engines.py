@@ -1,0 +1,123 @@
+"""Real engines in Compose projects. `real/compose` has OpenSearch on a named volume."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+
+import httpx
+import pytest
+
+from shardlift.model import SubStep
+from tests.compose import images
+from tests.compose.docker_engine import SSH_HOST
+from tests.compose.examples import NEW, OLD, THREE, start_elasticsearch, start_opensearch, start_three_nodes
+from tests.compose.projects import NAME, Project, has_ended
+from tests.compose.round_trip import upgrade_and_roll_back
+from tests.engine.application import Application
+from tests.engine.secured import ADMIN, LOGIN
+from tests.hosts.full_cluster import repeating
+from tests.hosts.upgrades import approve
+
+_KIBANA = f"""\
+  kibana:
+    image: {images.name_repository("kibana")}:VERSION
+    environment:
+      ELASTICSEARCH_HOSTS: https://search:9200
+      AUTHORIZATION: {httpx.BasicAuth(*ADMIN)._auth_header}
+"""
+
+
+def test_opensearch_on_a_bind_mount_over_ssh(project: Project) -> None:
+    start_opensearch(project, "./data")
+    app = Application(project.call)
+    app.install()
+    with project.docker.network():  # that of the SSH server
+        project.adopt("--user", LOGIN[0], "--ssh", f"ops@{SSH_HOST}")
+        project.run("compare", NAME, "--to", NEW, "--indices", "products*", "--fail-on", "application")
+        assert upgrade_and_roll_back(project, OLD, NEW, app.check, app.check).keys() == {".env", "compose.yaml"}
+
+
+@pytest.mark.parametrize("data", ["data", "./data"], ids=["volume", "bind mount"])
+def test_elasticsearch_with_kibana(project: Project, data: str) -> None:
+    """These builds have security, but neither scripts nor pipelines. So only a part of the application can run."""
+    old, new = "7.17.29", "8.19.21"
+    for version in (old, new):
+        images.build_minimal_engine(project.docker, f"elasticsearch:{version}")
+        images.build_dashboards(project.docker, "kibana", version)
+    start_elasticsearch(project, old, data, _KIBANA)
+    app, text = Application(partial(_send_as_admin, project), "elasticsearch"), project.read()
+    app.install_orders()
+    project.adopt("--user", LOGIN[0])
+
+    def check(version: str) -> None:
+        app.check_orders()
+        assert project.get_tag("kibana") == version
+
+    changed = upgrade_and_roll_back(project, old, new, partial(check, old), partial(check, new))
+
+    assert changed == {"compose.yaml": text.replace(old, new)}
+
+
+def _send_as_admin(project: Project, method: str, path: str, body: object, _login: object) -> httpx.Response:
+    return project.call(method, path, body)
+
+
+@contextmanager
+def writing(project: Project) -> Iterator[None]:
+    """Write through any node that responds, like a client in the project. Afterwards, each copy has each write."""
+    acknowledged: list[str] = []
+
+    def write() -> None:
+        for service in THREE:
+            try:
+                with project.client(service) as client:
+                    response = client.put(f"/books/_doc/{len(acknowledged)}", json={"text": "probe"}, timeout=90)
+            except (httpx.TransportError, AssertionError):  # its container is being replaced
+                continue
+            if response.is_success:
+                acknowledged.append(response.json()["_id"])
+                return
+        pytest.fail("no node has accepted the write")
+
+    with repeating(write, 0.2):
+        yield
+    project.call("GET", "/_cluster/health?wait_for_status=green&timeout=120s").raise_for_status()
+    project.call("POST", "/books/_refresh").raise_for_status()
+    assert len(acknowledged) > 50
+    for copy in ("_primary", "_replica"):
+        query = {"query": {"ids": {"values": acknowledged}}}
+        assert project.call("POST", f"/books/_count?preference={copy}", query).json()["count"] == len(acknowledged)
+
+
+def test_three_nodes_lose_no_write_in_a_rejection_and_in_a_rolling_upgrade_with_crashes(project: Project) -> None:
+    """Only one node publishes its port. `kill -9` ends the server after the effect of each sub-step."""
+    start_three_nodes(project, fake=False)
+    project.call("PUT", "/books?wait_for_active_shards=all", {"settings": {"number_of_shards": 3}}).raise_for_status()
+    project.adopt()
+    text = project.read()
+    assert "no other node publishes its HTTP port" in project.run("check", NAME, "--to", NEW)
+
+    with project.serving(), writing(project):
+        canary = project.upgrade_canary(NEW, "--no-rehearse")
+        assert project.list_versions() == [OLD, OLD, NEW]
+        project.assert_up_changes_nothing()
+        project.run("task", "reject", NAME, "--watch")
+        project.wait_for(project.is_idle)
+    assert project.list_versions() == [OLD] * 3
+    before, own, after = text.partition(f"  {canary}:\n    <<")
+    text = before + own + after.replace("      cluster.initial_cluster_manager_nodes: one,two,three\n", "", 1)
+    assert project.read() == text
+    project.assert_up_changes_nothing()
+    project.assert_nothing_left()
+
+    with project.serving([["acted", THREE[step % 3], step] for step in SubStep]), writing(project):
+        project.upgrade_canary(NEW)
+        task = project.wait_for_task(lambda one: has_ended(one) or approve(project.home, NAME))
+        assert task["status"] == "SUCCESS", task["fail_message"]
+        project.wait_for(project.is_idle)
+    assert project.list_versions() == [NEW] * 3
+    assert (project.read(), project.read(".env")) == (text, f"VERSION={NEW}\n")
+    project.assert_up_changes_nothing()
+    project.assert_nothing_left()

@@ -1,0 +1,89 @@
+"""Each Docker command and file write of an upgrade, a rollback and a rejection fails in turn (`hosts/sweep.py`)."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import httpx
+import pytest
+
+from tests.compose.examples import FAKE_NEW, FAKE_OLD, start_fake_node, start_three_nodes
+from tests.compose.projects import NAME, Project
+from tests.compose.wrapped_docker import WrappedDocker
+from tests.hosts.sweep import Sweep
+
+_UPGRADE = ("upgrade", NAME, "--to", FAKE_NEW, "--downtime", "--no-rehearse", "--watch")
+
+
+class ComposeSweep(Sweep):
+    name, target = NAME, FAKE_NEW
+
+    def __init__(self, project: Project, docker: WrappedDocker) -> None:
+        self.project = project
+        project.adopt()
+        self._files = project.record_files()
+        super().__init__(
+            SimpleNamespace(home=project.home, run=project.run, wait_for=project.wait_for_task), docker, ""
+        )
+
+    def call(self, method: str, path: str) -> httpx.Response:
+        return self.project.call(method, path)
+
+    def list_foreign_files(self) -> object:
+        return {name: one for name, one in self.project.record_files().items() if name not in {"compose.yaml", ".env"}}
+
+    def assert_restored(self) -> None:
+        project = self.project
+        project.wait_for(project.is_idle)
+        assert self.list_versions() == [FAKE_OLD] * self.node_count
+        assert project.call("HEAD", "/books").is_success
+        assert not any(project.call("GET", "/_cluster/settings").json().values())
+        assert self.list_foreign_files() == self._foreign
+        assert project.read(".env") == f"VERSION={FAKE_OLD}\n"
+        assert FAKE_NEW not in project.read()
+        project.assert_up_changes_nothing()
+        project.assert_nothing_left()
+
+
+class DowntimeSweep(ComposeSweep):
+    words, node_count = _UPGRADE, 1
+
+    def prepare(self) -> None:
+        """The cluster is ready as it is."""
+
+
+class RollbackSweep(ComposeSweep):
+    words, node_count = ("task", "rollback", NAME, "--yes", "--no-rehearse", "--watch"), 1
+
+    def prepare(self) -> None:
+        if self.list_versions() != [FAKE_NEW]:  # after a refusal, it is still upgraded
+            self.project.run(*_UPGRADE)
+        self.project.wait_for(self.project.is_idle)
+
+
+class RejectionSweep(ComposeSweep):
+    words, node_count = ("task", "reject", NAME, "--watch"), 3
+
+    def prepare(self) -> None:
+        if FAKE_NEW not in self.list_versions():  # after a refusal, the canary is still waiting
+            if self.project.record_files() != self._files:  # a rejection removes the initial masters
+                self.project.write({"compose.yaml": self._files["compose.yaml"][0]})
+                self.project.up()
+            self.project.upgrade_canary(FAKE_NEW, "--no-rehearse")
+
+
+@pytest.mark.parametrize(
+    "kind", [DowntimeSweep, RollbackSweep, RejectionSweep], ids=["downtime", "rollback", "rejection"]
+)
+def test_no_failed_call_strands_a_node(
+    kind: type[ComposeSweep], project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if kind.node_count == 1:
+        start_fake_node(project)
+    else:
+        start_three_nodes(project, fake=True)
+        project.call("PUT", "/books", {"settings": {"number_of_replicas": 1}}).raise_for_status()
+    docker = WrappedDocker(project)
+    docker.install(monkeypatch)
+    with project.serving():
+        kind(project, docker).sweep()

@@ -1,0 +1,96 @@
+"""Styles of projects, and the other ways to work with them. Docker is real, and the engine is the fake one."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+
+import httpx
+import pytest
+
+from shardlift.cli.connection.home_server import own_server
+from tests.compose.examples import FAKE, FAKE_NEW, FAKE_OLD, start_fake_node, start_three_nodes, write_fake_node
+from tests.compose.images import HELPER
+from tests.compose.projects import NAME, Project, has_ended
+
+UPGRADE = ("upgrade", NAME, "--to", FAKE_NEW, "--downtime", "--watch")
+
+
+@pytest.mark.parametrize("image", ["", "    image: own/search:${VERSION}\n"], ids=["default name", "own name"])
+def test_an_image_is_built_from_a_version_argument(project: Project, image: str) -> None:
+    write_fake_node(project)
+    project.write({"search/Dockerfile": f"ARG VERSION\nFROM {FAKE}:$VERSION\nRUN touch config/mine\n"})
+    build = "    build:\n      context: search\n      args:\n        VERSION: ${VERSION}\n"
+    project.replace(f"    image: {FAKE}:${{VERSION}}\n", image + build)
+    project.compose("build")
+    project.up()
+    files = project.record_files()
+    project.adopt()
+
+    project.run(*UPGRADE)
+
+    assert (project.list_versions(), project.read(".env")) == ([FAKE_NEW], f"VERSION={FAKE_NEW}\n")
+    project.compose("exec", "-T", "search", "test", "-e", "config/mine")
+    project.assert_up_changes_nothing()
+    project.run("task", "rollback", NAME, "--yes", "--watch")
+    assert (project.list_versions(), project.record_files()) == ([FAKE_OLD], files)
+    project.assert_up_changes_nothing()
+    project.assert_nothing_left()
+
+
+def test_a_variable_that_another_service_uses_stays(project: Project) -> None:
+    shipper = f"  shipper:\n    image: {HELPER}\n    command: sleep infinity\n    environment: [TAG=$VERSION]\n"
+    start_fake_node(project, shipper)
+    text, started = project.read(), project.inspect("shipper")["State"]["StartedAt"]
+    project.adopt()
+
+    assert "changing VERSION would also recreate shipper" in project.run(*UPGRADE)
+
+    assert (project.read(), project.read(".env")) == (text.replace("${VERSION}", FAKE_NEW), f"VERSION={FAKE_OLD}\n")
+    project.assert_up_changes_nothing()
+    assert project.inspect("shipper")["State"]["StartedAt"] == started
+
+
+def test_a_host_command_upgrades_an_unnamed_node(project: Project, tmp_path: Path) -> None:
+    """Without --compose. The node returns under the ID of its new container."""
+    start_fake_node(project, '    ports: ["9200:9200"]\n')
+    program = tmp_path / "program"
+    program.write_text(
+        f"#!/bin/sh\ncd {project.directory}\ncase $SHARDLIFT_ACTION in\nstop) docker compose stop ;;\n"
+        "install) echo VERSION=$SHARDLIFT_VERSION >.env ;;\nstart) docker compose up -d ;;\nesac\n"
+    )
+    program.chmod(0o755)
+    with project.docker.network():
+        project.run("cluster", "adopt", NAME, "http://127.0.0.1:9200")
+        project.call("PUT", "/_snapshot/backups", {"type": "fs", "settings": {"location": "/audit"}})
+        project.run(*UPGRADE, "--host-command", str(program))
+    assert project.list_versions() == [FAKE_NEW]
+
+
+def test_the_web_ui_adopts_and_the_css_api_upgrades(project: Project) -> None:
+    start_three_nodes(project, fake=True)
+    project.call("PUT", "/books", {"settings": {"number_of_replicas": 1}}).raise_for_status()
+    with project.serving(), httpx.Client(follow_redirects=True, headers={"accept": "text/html"}, timeout=120) as web:
+        server = own_server(project.home)
+        web.get(re.findall(r"http\S+", project.run("open", "--print"))[0]).raise_for_status()
+        form = {"csrf": re.findall(r'data-csrf="(\w+)"', web.get(f"{server.url}/help").text)[0]}
+        form |= {"compose": str(project.directory)}
+        assert f'name="name" value="{NAME}"' in web.post(f"{server.url}/add/checks", data=form).text
+        web.post(f"{server.url}/add", data=form | {"name": NAME}).raise_for_status()
+        cluster = json.loads(project.run("cluster", "show", NAME, "--json"))
+        assert f'value="{project.directory}"' in web.get(f"{server.url}/add?cluster={cluster['cluster_id']}").text
+
+        base = f"{server.url}/v1.0/{cluster['project_id']}/clusters/{cluster['cluster_id']}"
+        with httpx.Client(base_url=base, headers={"X-Auth-Token": server.token}, timeout=120) as css:
+            images = css.get("/target/cross/images").raise_for_status().json()["imageInfoList"]
+            (image,) = [one["id"] for one in images if one["datastoreVersion"] == FAKE_NEW]
+            body = {"target_image_id": image, "upgrade_type": "cross", "indices_backup_check": False, "agency": "none"}
+            assert (response := css.post("/upgrade", json=body)).is_success, response.text
+            assert project.wait_for_task(has_ended)["status"] == "SUCCESS"
+            (detail,) = css.get("/upgrade/detail").raise_for_status().json()["detailList"]
+        project.wait_for(project.is_idle)
+    assert (detail["status"], sorted(detail["completedNodes"].split(","))) == ("SUCCESS", sorted(project.nodes))
+    assert project.list_versions() == [FAKE_NEW] * 3
+    project.assert_up_changes_nothing()
+    project.assert_nothing_left()

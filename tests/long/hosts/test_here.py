@@ -1,0 +1,46 @@
+"""`cluster adopt --here`: a user with sudo upgrades the deb on their own machine. `make bundle` must have run."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import subprocess
+from pathlib import Path
+
+from tests.engine.secured import LOGIN
+from tests.hosts.books import VERSION
+from tests.hosts.fake_cluster import TARGET, create_fake_cluster
+from tests.hosts.rack import PROJECT, Rack
+from tests.hosts.upgrades import nothing_left, versions_of
+
+HOST = "h1"
+
+
+def test_an_upgrade_outlives_its_terminal_and_is_rolled_back(rack: Rack, tmp_path: Path) -> None:
+    books = create_fake_cluster(rack, tmp_path, count=1)
+    books.call("PUT", "/books", {"settings": {"number_of_replicas": 0}}).raise_for_status()
+    bundle = max((PROJECT / "dist").glob("*.tar"), key=lambda file: file.stat().st_mtime)
+    rack.run(HOST, "tar x && cd shardlift-* && sudo ./install", bundle.read_bytes())
+    rack.run(HOST, f"echo {LOGIN[1]} >password && cat >ca.pem", books.ca.read_bytes())
+    login = f"--user {LOGIN[0]} --password-file password --ca ca.pem"
+
+    printed = rack.run(HOST, f"shardlift check {books.url} {login} --to {TARGET} --downtime || true")
+    (adopt,) = re.findall(r"shardlift cluster adopt .*--here.*", printed)
+    rack.run(HOST, adopt)
+
+    upgrade = f"shardlift upgrade books --to {TARGET} --downtime --watch"
+    ssh = ["ssh", "-F", rack.home / "ssh_config", "-tt", HOST, f"TERM=dumb {upgrade}"]
+    with subprocess.Popen(ssh, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as terminal:
+        lines = []
+        while not lines or "stopped" not in lines[-1]:
+            lines.append(terminal.stdout.readline())
+            assert lines[-1], "".join(lines)
+        terminal.kill()
+    assert "rehearses the start" in "".join(lines)
+    rack.run(HOST, "timeout 300 sh -c 'while pgrep -u ops -f \"shardlift [u]pgrade\"; do sleep 0.5; done'")
+    assert versions_of(books) == [TARGET]
+
+    rack.run(HOST, "shardlift task rollback books --yes --watch")
+    assert versions_of(books) == [VERSION]
+    assert books.call("HEAD", "/books").is_success
+    asyncio.run(nothing_left(rack, books.hosts, recovered=True))

@@ -1,0 +1,1 @@
+"""Compose projects on a real Docker engine, in CI."""

@@ -1,0 +1,115 @@
+"""Nodes in containers and on this machine, as far as that needs no Docker engine."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from shardlift.config.settings import Settings
+from shardlift.engine.readiness import is_old_security
+from shardlift.errors import DriverError
+from shardlift.model import Access, HostSeen, Readiness, Severity, SshLogin, TaskKind
+from shardlift.model.cluster import HERE
+from shardlift.model.readiness import DataMount
+from shardlift.planning.rules.lists import check_plan
+from shardlift.server.backends import open_home_service
+from shardlift.store.encryption import Encryption
+from shardlift.store.hooks import seal_access
+from tests.support.clusters.adopted_nodes import NAMES as ADOPTED_NAMES
+from tests.support.clusters.adopted_nodes import FakeCluster, start
+from tests.support.clusters.observations import NAMES, member, rule_input
+
+Command = Callable[..., tuple[int, Any, str]]
+
+__all__ = ["start"]
+
+DATA = "/usr/share/opensearch/data"
+ON_ROOT, ON_VOLUME = DataMount(DATA, "/", "overlay"), DataMount(DATA, DATA, "ext4")
+
+
+@pytest.mark.parametrize(
+    ("mount", "installed_as", "kind", "severity"),
+    [
+        (ON_ROOT, "tar", TaskKind.UPGRADING, Severity.BLOCK),
+        (ON_ROOT, "deb", TaskKind.UPGRADING, Severity.WARN),
+        (ON_ROOT, "tar", TaskKind.REBOOTING, Severity.WARN),
+        (DataMount(DATA, DATA, "tmpfs"), "deb", TaskKind.REBOOTING, Severity.BLOCK),
+        (ON_VOLUME, "tar", TaskKind.UPGRADING, None),
+    ],
+)
+def test_data_must_outlive_its_container(
+    mount: DataMount, installed_as: str, kind: TaskKind, severity: Severity | None
+) -> None:
+    ready = Readiness(containers=frozenset(NAMES[:1]), data_mounts=dict.fromkeys(NAMES, (mount,)))
+    nodes = tuple(member(name, installed_as=installed_as) for name in NAMES)
+    findings = check_plan(rule_input(operated=True, readiness=ready, nodes=nodes, kind=kind))
+    found = [(one.subject, one.severity) for one in findings if one.rule == "data_outlives_container"]
+    assert found == ([(NAMES[0], severity)] if severity else []), "an overlay root alone is no container"
+
+
+def test_an_image_brings_its_own_java_and_options() -> None:
+    hosts = (HostSeen(NAMES[0], {}, java=8, own_java=True),)
+    on_host = rule_input(operated=True, readiness=Readiness(hosts=hosts))
+    assert {one.rule for one in check_plan(on_host)} == {"jvm_options_fit", "own_java_fits"}
+    assert check_plan(rule_input(operated=True, readiness=Readiness(hosts=hosts, containers=frozenset(NAMES)))) == ()
+
+
+def test_a_node_that_its_container_names_cannot_be_a_canary() -> None:
+    nodes = (member(NAMES[0], reported_name="1996b71e410a"), *map(member, NAMES[1:]))
+    assert [one.rule for one in check_plan(rule_input(nodes=nodes, canary=True))] == ["canary_name_clear"]
+    assert check_plan(rule_input(nodes=nodes)) == ()
+
+
+def test_a_disabled_security_plugin_has_no_old_documents() -> None:
+    response = {"error": "no handler found for uri [/_plugins/_security/api/validate] and method [GET]"}  # of 2.19.1
+    assert is_old_security(response) is False
+
+
+async def test_a_node_is_followed_by_its_id(start: Callable[..., FakeCluster], fast_home: Path) -> None:
+    cluster = start()
+    async with open_home_service(Settings(home=fast_home)) as service:
+        adopted = (
+            await service.adopt((await service.create_project("p")).project_id, "prod", Access((cluster.url,)))
+        ).cluster
+        cluster.rename(ADOPTED_NAMES[1], "1996b71e410a")
+        async with service.backend.engine(adopted) as engine:
+            members = {one.name: one.reported_name for one in await engine.nodes()}
+    assert members == dict.fromkeys(ADOPTED_NAMES, "") | {ADOPTED_NAMES[1]: "1996b71e410a"}
+
+
+async def test_a_cluster_of_another_machine_is_never_touched(
+    start: Callable[..., FakeCluster], fast_home: Path
+) -> None:
+    cluster, settings = start(), Settings(home=fast_home)
+    async with open_home_service(settings) as service:
+        adopted = (
+            await service.adopt((await service.create_project("p")).project_id, "prod", Access((cluster.url,)))
+        ).cluster
+        access = Access((cluster.url,), ssh=SshLogin(machine="another"))
+        copied = replace(
+            adopted, driver=HERE, access=seal_access(Encryption(settings.master_key_path), adopted, access)
+        )
+        for reach in (service.backend.hosts, service.backend.engine):
+            with pytest.raises(DriverError, match="on a different machine"):
+                reach(copied)
+
+
+@pytest.mark.parametrize(
+    ("words", "error"),
+    [
+        ((), "the URL is missing"),
+        (("--here",), "the URL is missing"),
+        (("http://localhost:9200", "--here", "--ssh", "ops@"), "exclude each other"),
+        (("--compose", "/srv/shop", "--ssh", "ops@"), "needs the Docker host"),
+        (("--compose", "/srv/shop", "--ssh", "ops@-oProxyCommand=x"), "neither a name nor an address"),
+        (("--compose", "/srv/shop\n"), "control characters"),
+        (("--compose", "/srv/shop", "--fingerprint", "0" * 64), "not needed with --compose"),
+    ],
+)
+def test_wrong_options_get_one_error(shardlift: Command, words: tuple[str, ...], error: str) -> None:
+    code, _, printed = shardlift("cluster", "adopt", "shop", *words)
+    assert (code, error in printed, "remedy:" in printed) == (2, True, True), printed

@@ -1,0 +1,87 @@
+"""Upgrade one real node in a Compose project with `docker compose up -d` and with Shardlift, and compare the downtime.
+
+Both images are present. The client and its measure are those of `bench_downtime.py`. Needs root.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from itertools import pairwise
+from pathlib import Path
+from statistics import median
+
+import httpx
+from bench_downtime import fill, serves
+from tests.compose.docker_engine import DockerEngine, running_engine
+from tests.compose.examples import NEW, OLD, start_opensearch
+from tests.compose.images import HELPER
+from tests.compose.projects import NAME, temporary_project, unverified
+from tests.engine.secured import ADMIN
+
+_PAUSE_S, _LIMIT_S = 0.1, 900
+_SHARDLIFT = (sys.executable, "-m", "shardlift")
+_WAYS = {
+    "up -d": (
+        "sh",
+        "-c",
+        f"sed -i s/{OLD}/{NEW}/ .env && sed -i /compatibility/d compose.yaml && docker compose up -d",
+    ),
+    "Shardlift": (*_SHARDLIFT, "upgrade", NAME, "--to", NEW, "--downtime", "--no-rehearse", "--watch"),
+}
+
+
+def measure(docker: DockerEngine, command: tuple[str, ...], documents: int) -> float:
+    """Return the longest pause between two successes of the client, in seconds."""
+    with (
+        tempfile.TemporaryDirectory() as home,
+        temporary_project(docker, Path(home)) as project,
+        docker.network(),
+        httpx.Client(base_url="https://127.0.0.1:9200", auth=ADMIN, verify=unverified(), timeout=120) as client,
+    ):
+        start_opensearch(project, "data", '    ports: ["9200:9200"]\n')
+        fill(client, documents)
+        settings = {"SHARDLIFT_HOME": home, "SHARDLIFT_HELPER_IMAGE": HELPER, "SHARDLIFT_CLUSTER_PASSWORD": ADMIN[1]}
+        environment, log = os.environ | docker.environment | settings, Path(home) / "log"
+        adopt = (*_SHARDLIFT, "cluster", "adopt", NAME, "--compose", str(project.directory), "--user", ADMIN[0])
+        subprocess.run(adopt, env=environment, check=True, stdout=subprocess.DEVNULL)
+        served_s, deadline_s = [time.monotonic()], time.monotonic() + _LIMIT_S
+        with (
+            log.open("wb") as output,
+            subprocess.Popen(command, cwd=project.directory, env=environment, stdout=output, stderr=output) as process,
+        ):
+            while True:
+                code = process.poll()
+                if code or time.monotonic() > deadline_s:
+                    process.kill()
+                    raise SystemExit(f"the upgrade has failed: {log.read_text()[-3000:]}")
+                if serves(client):
+                    served_s.append(time.monotonic())
+                    if code == 0:
+                        break
+                time.sleep(_PAUSE_S)
+        if project.list_versions() != [NEW]:
+            raise SystemExit(f"the node does not run {NEW}")
+        return max(after - before for before, after in pairwise(served_s))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--documents", type=int, default=20_000)
+    parser.add_argument("--rounds", type=int, default=3)
+    given = parser.parse_args()
+    found: dict[str, list[float]] = {name: [] for name in _WAYS}
+    with running_engine() as docker:
+        for name, command in list(_WAYS.items()) * given.rounds:
+            found[name].append(measure(docker, command, given.documents))
+    for name, runs in found.items():
+        print(f"{name:<12} {median(runs):6.1f} s   ({', '.join(f'{one:.1f}' for one in runs)})")
+    print(f"ratio: {median(found['Shardlift']) / median(found['up -d']):.2f}")
+
+
+if __name__ == "__main__":
+    main()
