@@ -112,6 +112,8 @@ class DockerEngine:
     def power_off(self) -> None:
         """Kill Docker and all containers without warning."""
         _end(self._group / "engine")
+        unmount = "for network in /run/docker-*/netns/*; do umount $network; done"  # they still have their addresses
+        subprocess.run(self.inside("sh", "-c", unmount), check=False, stderr=subprocess.DEVNULL)
 
     def remove(self) -> None:
         _end(self._group)

@@ -159,7 +159,7 @@ def _start_secured(project: Project, text: str, data: str) -> None:
     project.up()
 
 
-def start_three_nodes(project: Project, *, fake: bool) -> None:
+def start_three_nodes(project: Project, *, fake: bool, more: str = "") -> None:
     """The nodes share their image through an anchor. Only the first one publishes its port."""
     for version in (FAKE_OLD, FAKE_NEW) if fake else (OLD, NEW):
         (images.build_fake_engine if fake else images.build_engine)(project.docker, f"opensearch:{version}")
@@ -167,7 +167,7 @@ def start_three_nodes(project: Project, *, fake: bool) -> None:
     members = [_MEMBER.replace("NAME", name).replace("SEEDS", seeds) for name in THREE]
     members[0] += '    ports: ["9200:9200"]\n'
     volumes = "".join(f"  {name}:\n" for name in THREE)
-    text = _THREE_NODES.replace("IMAGE", FAKE if fake else OPENSEARCH) + "".join(members) + f"volumes:\n{volumes}"
+    text = _THREE_NODES.replace("IMAGE", FAKE if fake else OPENSEARCH) + "".join(members) + f"{more}volumes:\n{volumes}"
     project.write({"compose.yaml": text, ".env": f"VERSION={FAKE_OLD if fake else OLD}\n"})
     project.nodes = THREE
     project.up()

@@ -68,7 +68,8 @@ class Project:
 
     def up(self) -> None:
         self.compose("up", "-d")
-        self.wait_until_serving()
+        self.wait_for(lambda: self.is_serving() or self.inspect(self.nodes[0])["RestartCount"])
+        assert self.is_serving(), self.compose("logs", "--tail=40")
 
     def inspect(self, service: str) -> dict[str, Any]:
         (found,) = json.loads(self.docker.run("inspect", f"{NAME}-{service}-1"))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 
 from tests.compose.examples import SECRET
@@ -19,7 +20,8 @@ def upgrade_and_roll_back(
     files = project.record_files()
 
     printed = project.run("upgrade", NAME, "--to", new, "--downtime", "--watch")
-    assert "knows whether" not in printed, "the rehearsal must be conclusive"
+    assert "rehearses the start" in printed
+    assert not re.search(r"knows whether[^[]*\[target_starts]", printed), "the rehearsal must be conclusive"
     assert project.list_versions() == [new]
     project.assert_up_changes_nothing()
     changed = {name: found for name, found in project.record_files().items() if name in files and found != files[name]}

@@ -35,6 +35,7 @@ for word; do
     previous=$word
 done
 case $name in config | --dry-run | ps | inspect | image* | info | top | diff | cp | run | volume) changes= ;; esac
+case $name in helper:store-image | load) sleep 0.3 ;; esac  # the end of a pipe comes second
 (
     umask 0 && cd STATE && flock 9 || exit
     test -z "$changes" || : >reads

@@ -6,9 +6,15 @@ from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE, Cluster
 from shardlift.text.printed import command
 
 
-def advise_data_mount(container: str, path: str, copy: str) -> str:
-    """Return how to move a data path out of a container's own file system, into the directory `copy`."""
-    steps = command("docker stop -t 120 {} && sudo docker cp -a {} {}", container, f"{container}:{path}", copy)
+def advise_mount(container: str, path: str, copy: str, user: str = "1000:1000") -> str:
+    """Return how to move a directory out of a container, into the new directory `copy`.
+
+    `docker cp` does not keep the owner, even with `-a`. The default `user` is that of the vendors' images.
+    """
+    steps = command(
+        "mkdir {} && docker stop -t 120 {} && docker cp {} {} && sudo chown -R {} {}",
+        *(copy, container, f"{container}:{path}/.", copy, user, copy),
+    )
     return f"run `{steps}`, add the volume `{copy}:{path}` to the service, and recreate the container"
 
 

@@ -29,12 +29,13 @@ _KIBANA = f"""\
 """
 
 
-def test_opensearch_on_a_bind_mount_over_ssh(project: Project) -> None:
+def test_opensearch_on_a_bind_mount_over_ssh(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SHARDLIFT_CLUSTER_PASSWORD", ADMIN[1])  # a comparison reads documents
     start_opensearch(project, "./data")
     app = Application(project.call)
     app.install()
     with project.docker.network():  # that of the SSH server
-        project.adopt("--user", LOGIN[0], "--ssh", f"ops@{SSH_HOST}")
+        project.adopt("--user", ADMIN[0], "--ssh", f"ops@{SSH_HOST}")
         project.run("compare", NAME, "--to", NEW, "--indices", "products*", "--fail-on", "application")
         assert upgrade_and_roll_back(project, OLD, NEW, app.check, app.check).keys() == {".env", "compose.yaml"}
 

@@ -137,6 +137,30 @@ def test_a_command_without_a_server_ends_while_the_node_is_stopped(
     assert_runs(project, FAKE_NEW)
 
 
+def test_the_user_edits_the_files_during_the_task(
+    project: Project, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    start_fake_node(project)
+    text, docker = project.read(), WrappedDocker(project)
+    docker.install(monkeypatch)
+    project.adopt()
+    docker.pause_before("stop")
+    process = project.start(*UPGRADE, "--watch", output=tmp_path / "output")
+    project.wait_for(lambda: docker.has_triggered)
+    project.replace("${VERSION}", "${VERSION:-latest}")
+    project.replace("services:", "# mine\nservices:")
+    docker.repair()
+
+    assert process.wait(300) == 1
+    print(printed := (tmp_path / "output").read_text())
+    assert "was edited after Shardlift planned its change" in printed
+    project.replace("${VERSION:-latest}", "${VERSION}")
+    project.run(*(("task", "retry", NAME) if "task retry" in printed else UPGRADE), "--watch")
+    assert_runs(project, FAKE_NEW)
+    project.run(*ROLLBACK, "--watch")
+    assert project.read() == f"# mine\n{text}"
+
+
 def test_an_image_is_pulled_before_the_stop_and_a_failed_pull_stops_nothing(project: Project) -> None:
     start_fake_node(project)
     image, starts, files = f"{FAKE}:{FAKE_NEW}", project.list_starts(), project.record_files()

@@ -10,8 +10,16 @@ import httpx
 import pytest
 
 from shardlift.cli.connection.home_server import own_server
-from tests.compose.examples import FAKE, FAKE_NEW, FAKE_OLD, start_fake_node, start_three_nodes, write_fake_node
-from tests.compose.images import HELPER
+from tests.compose.examples import (
+    DASHBOARDS_SERVICE,
+    FAKE,
+    FAKE_NEW,
+    FAKE_OLD,
+    start_fake_node,
+    start_three_nodes,
+    write_fake_node,
+)
+from tests.compose.images import HELPER, build_dashboards
 from tests.compose.projects import NAME, Project, has_ended
 
 UPGRADE = ("upgrade", NAME, "--to", FAKE_NEW, "--downtime", "--watch")
@@ -54,7 +62,8 @@ def test_a_variable_that_another_service_uses_stays(project: Project) -> None:
 
 def test_a_host_command_upgrades_an_unnamed_node(project: Project, tmp_path: Path) -> None:
     """Without --compose. The node returns under the ID of its new container."""
-    start_fake_node(project, '    ports: ["9200:9200"]\n')
+    write_fake_node(project, '    ports: ["9200:9200"]\n')
+    project.up()
     program = tmp_path / "program"
     program.write_text(
         f"#!/bin/sh\ncd {project.directory}\ncase $SHARDLIFT_ACTION in\nstop) docker compose stop ;;\n"
@@ -63,7 +72,6 @@ def test_a_host_command_upgrades_an_unnamed_node(project: Project, tmp_path: Pat
     program.chmod(0o755)
     with project.docker.network():
         project.run("cluster", "adopt", NAME, "http://127.0.0.1:9200")
-        project.call("PUT", "/_snapshot/backups", {"type": "fs", "settings": {"location": "/audit"}})
         project.run(*UPGRADE, "--host-command", str(program))
     assert project.list_versions() == [FAKE_NEW]
 
@@ -94,3 +102,40 @@ def test_the_web_ui_adopts_and_the_css_api_upgrades(project: Project) -> None:
     assert project.list_versions() == [FAKE_NEW] * 3
     project.assert_up_changes_nothing()
     project.assert_nothing_left()
+
+
+def test_dashboards_wait_for_the_last_node_and_return_after_a_rejection(project: Project) -> None:
+    for version in (FAKE_OLD, FAKE_NEW):
+        build_dashboards(project.docker, "opensearch-dashboards", version)
+    more = DASHBOARDS_SERVICE.replace("[search]", "[one]").replace("//search", "//one")
+    start_three_nodes(project, fake=True, more=more)
+    project.adopt()
+
+    def describe() -> tuple[str, bool]:
+        return project.get_tag("dashboards"), project.inspect("dashboards")["State"]["Running"]
+
+    with project.serving():
+        project.upgrade_canary(FAKE_NEW, "--no-rehearse")
+        assert describe() == (FAKE_OLD, False)
+        project.run("task", "reject", NAME, "--watch")
+        project.wait_for(project.is_idle)
+        assert describe() == (FAKE_OLD, True)
+        project.run("upgrade", NAME, "--to", FAKE_NEW, "--no-rehearse", "--no-canary", "--watch")
+        project.wait_for(project.is_idle)
+    assert describe() == (FAKE_NEW, True)
+    project.assert_up_changes_nothing()
+    project.assert_nothing_left()
+
+
+def test_git_an_updater_and_a_client_only_warn(project: Project) -> None:
+    write_fake_node(
+        project, "  updater:\n    image: watchtower\n    command: sleep infinity\n    depends_on: [search]\n"
+    )
+    project.docker.run("tag", HELPER, "watchtower")
+    project.write({".git/HEAD": ""})
+    project.up()
+    project.adopt()
+    printed = project.run("check", NAME, "--to", FAKE_NEW, "--downtime")
+    assert [
+        text for text in ("Git work tree", "automatic updater", "services use the engine") if text not in printed
+    ] == []

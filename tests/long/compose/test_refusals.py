@@ -9,7 +9,7 @@ import subprocess
 import pytest
 
 from tests.compose.docker_engine import SSH_HOST
-from tests.compose.examples import FAKE, FAKE_NEW, FAKE_OLD, SECRET, start_fake_node, write_fake_node
+from tests.compose.examples import FAKE, FAKE_NEW, FAKE_OLD, SECRET, start_fake_node, start_three_nodes, write_fake_node
 from tests.compose.projects import NAME, Project
 
 CHECK = ("check", NAME, "--to", FAKE_NEW, "--downtime")
@@ -28,7 +28,7 @@ def refuse(project: Project, reason: str, *words: str, code: int = 3) -> str:
 
 def follow_copy_remedy(project: Project, printed: str) -> None:
     """Run the printed command, and add the printed volume."""
-    command, volume = re.findall(r"(?i)run `(.*?)`,(?: and)? add the volume `(.*?)`", printed)[0]
+    command, volume = re.findall(r"Run `?(mkdir .*?)`?,? add the volume `(.*?)`", printed)[0]
     subprocess.run(command.replace("sudo ", ""), shell=True, cwd=project.directory, check=True)
     project.replace("    volumes:\n", f"    volumes:\n      - {volume}\n")
     project.up()
@@ -45,13 +45,14 @@ def test_data_inside_the_container(project: Project, *, compose: bool) -> None:
         if compose:
             project.adopt()
         follow_copy_remedy(project, refuse(project, "data is inside its container", *(UPGRADE if compose else url)))
-        printed = project.run(*(UPGRADE if compose else url))
+        printed = project.run(*UPGRADE) if compose else project.run(*url, code=3)  # by URL, it needs a snapshot
+    assert "inside its container" not in printed
     assert project.call("HEAD", "/books").is_success
     assert compose or "shardlift cluster adopt docker-cluster --compose DIRECTORY" in printed
 
 
 def test_data_in_memory(project: Project) -> None:
-    write_fake_node(project, "    tmpfs: [/usr/share/opensearch/data:mode=777]\n")
+    write_fake_node(project, "    tmpfs: [/usr/share/opensearch/data:uid=1000]\n")
     project.replace(_DATA, "")
     project.up()
     project.adopt()
@@ -146,3 +147,36 @@ def test_another_engine_a_move_and_a_reboot(project: Project) -> None:
     assert [line.split()[0] for line in project.list_starts()] == [line.split()[0] for line in starts]
     assert project.list_starts() != starts
     project.assert_nothing_left()
+
+
+def test_a_node_outside_the_project(project: Project) -> None:
+    start_three_nodes(project, fake=True)
+    settings = ("node.name=four", "network.host=four", 'discovery.seed_hosts=["one", "two", "three"]')
+    options = ("--name=four", f"--network={NAME}_default", *(f"--env={one}" for one in settings))
+    project.docker.run("run", "--detach", *options, f"{FAKE}:{FAKE_OLD}")
+    project.wait_for(lambda: len(project.list_versions()) == 4)
+    assert "outside this Compose project: four" in project.adopt(code=2)
+    with project.docker.network():
+        project.run("cluster", "adopt", NAME, "http://127.0.0.1:9200")
+
+
+def test_compose_1_and_wazuh(project: Project) -> None:
+    write_fake_node(project)
+    labels = {
+        "project": NAME, "service": "search", "oneoff": "False", "version": "1.29.2", "container-number": "1",
+        "config-hash": "0", "project.working_dir": project.directory, "project.config_files": "compose.yaml",
+    }  # fmt: skip
+    options = (f"--label=com.docker.compose.{name}={value}" for name, value in labels.items())
+    project.docker.run(
+        "run", "-d", f"--name={NAME}-search-1", *options, "-ediscovery.type=single-node", f"{FAKE}:{FAKE_OLD}"
+    )
+    project.wait_until_serving()
+    assert "Compose 1" in project.adopt(code=2)
+    project.up()
+    project.adopt()
+
+    command = "cp -r /usr/share/opensearch /tmp/wazuh && exec /tmp/wazuh/bin/opensearch -Ediscovery.type=single-node"
+    project.replace("restart: always", f"command: [sh, -c, {command}]")
+    project.replace(_DATA, "")
+    project.up()
+    assert "part of Wazuh or Graylog" in project.adopt(code=2)

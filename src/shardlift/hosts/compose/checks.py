@@ -16,8 +16,7 @@ from shardlift.hosts.compose.services import Services
 from shardlift.hosts.compose.state import Upgrade
 from shardlift.model import Finding, Severity
 from shardlift.model.access import ComposeNode
-from shardlift.model.containers import advise_data_mount
-from shardlift.text.printed import command
+from shardlift.model.containers import advise_mount
 from shardlift.text.readable import some
 
 # OpenSearch's entrypoint writes these in each new container, together with the first one.
@@ -83,7 +82,7 @@ def _check_mounts(node: ComposeNode, container: Container) -> Iterator[Finding]:
                 node.service,
                 "the node's data is inside its container, and recreating the container deletes it",
                 f"{path} is on neither a volume nor a bind mount",
-                advise_data_mount(container.name, path, f"./{node.service}-data{number or ''}"),
+                advise_mount(container.name, path, f"./{node.service}-data{number or ''}", node.user),
             )
     for mount in container.mounts:
         if any(is_below(mount.target, f"{node.home}/{one}") for one in ("plugins", "modules", "lib")) or is_below(
@@ -143,14 +142,13 @@ async def _check_container_files(
         return None
     plugins = sorted({path.removeprefix(f"{node.home}/plugins/").partition("/")[0] for path in lost} - {""})
     files = [posixpath.relpath(path, node.config) for path in lost if is_below(path, node.config)]
-    copy = command("sudo docker cp -a {} {}", f"{container.name}:{node.config}", f"./{node.service}-config")
-    remedies = [f"run `{copy}`, and add the volume `./{node.service}-config:{node.config}`"] if files else []
-    remedies += ["install the plugins in a Dockerfile with a version argument"] if plugins else []
+    remedies = ["install the plugins in a Dockerfile with a version argument"] if plugins else []
+    remedies += [advise_mount(container.name, node.config, f"./{node.service}-config", node.user)] if files else []
     return (warn if container.installs_at_startup else block)(
         node.service,
         "files that exist only in the container would be lost when it is recreated",
         some([*(f"the plugin {name}" for name in plugins), *files]),
-        f"{'; '.join(remedies)}; then recreate the container",
+        "; ".join(remedies),
     )
 
 
@@ -197,7 +195,7 @@ async def check_surroundings(services: Services, sources: Sources, upgrade: Upgr
         yield warn(service, "this service will not be upgraded, and may stop working", cause, remedy)
     if upgrade.dashboards:
         reason = "Kibana or Dashboards is upgraded after the nodes, and is unavailable until then"
-        remedy = "for a new major version, approve the canary promptly"
+        remedy = "tell its users. It also stays down while a canary of a new major version waits"
         yield warn("", reason, some(sorted(upgrade.dashboards)), remedy)
     if upgrade.final.obstacle:
         remedy = "upgrade the other services yourself, and then restore the variable in the edited lines"

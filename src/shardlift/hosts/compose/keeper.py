@@ -26,6 +26,10 @@ class ComposeKeeper(ComposeDriver, Keeper):
             try:
                 with doing(node.name, "checks that it can store rollback data"):
                     helper = await self._open_helper(node, create=False)
+                    mounts = map(helper.container.find_mount, self._get_place(node).data_paths)
+                    if any(mount is None or mount.kind == "tmpfs" for mount in mounts):
+                        problems[node.name] = "its data is on neither a volume nor a bind mount"
+                        continue
                     argv = ("docker", "image", "inspect", "--format", "{{.Size}}", helper.container.image_id)
                     size = await services.docker.run(*argv, action="inspect the old image")
                     await helper.call("keepable", "none", size.decode().strip())

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from shardlift.model import Finding, NodeSeen, TaskKind
-from shardlift.model.containers import advise_data_mount
+from shardlift.model.containers import advise_mount
 from shardlift.model.readiness import DataMount
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.text.printed import command
@@ -45,7 +45,7 @@ def _check_mount(rule_input: RuleInput, member: NodeSeen, mount: DataMount) -> I
             member.name,
             reason="the node's data is inside its container, and recreating the container deletes it",
             evidence=f"{directory} is on the root file system ({mount.file_system})",
-            remedy=advise_data_mount(container, directory, "./data"),
+            remedy=advise_mount(container, directory, "./data"),
         )
 
 

@@ -71,7 +71,7 @@ def _obstacles(rule_input: RuleInput) -> Iterator[tuple[str, str, str]]:
         yield (
             "",
             "Shardlift keeps them only if it works on the hosts itself",
-            f"let it work there over SSH, or {accept}",
+            f"adopt the cluster with --ssh, --here or --compose, or {accept}",
         )
     elif not rule_input.keep_problems:
         yield "", "the nodes run different images, so there is no one old version", accept
