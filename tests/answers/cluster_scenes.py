@@ -175,7 +175,7 @@ async def scene_security(stage: Stage) -> None:
     if stage.facts.engine is EngineKind.OPENSEARCH:
         ready = (await stage.admin.observe(readiness=True)).readiness
         assert ready is not None
-        assert ready.old_security is (None if stage.facts.since(None, "3.0.0") else False), ready.unread
+        assert ready.old_security is False, ready.unread  # OpenSearch 3 has neither the old format nor the route
 
 
 async def scene_adoption(stage: Stage) -> None:

@@ -145,6 +145,7 @@ def save(facts: Facts, scenes: Mapping[str, Sequence[Exchange]], *, whole: bool 
     def line(value: Facts | Exchange) -> str:
         text = json.dumps(asdict(value), separators=(",", ":"))
         text = re.sub("|".join(map(re.escape, same)), lambda found: same[found[0]], text)
+        text = re.sub(r"/tmp/(elasticsearch|opensearch)-\d+", f"{FOLDER}/tmp", text)  # in the arguments of the JVM
         return text.replace(facts.folder, FOLDER).replace(str(shared_images()), f"{FOLDER}/images") + "\n"
 
     folder = _folder(facts.reference)

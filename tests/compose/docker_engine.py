@@ -10,7 +10,7 @@ import shutil
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -39,7 +39,9 @@ def _unpack_programs(folder: Path) -> None:
     for package in folder.glob("*.deb"):
         subprocess.run(["dpkg", "-x", package, folder], check=True)
     conda = [needs.micromamba(), "create", "-qy", "-r", folder / "conda", "-p", folder / "compose", "-c", "conda-forge"]
-    subprocess.run([*conda, "--no-deps", "docker-compose"], check=True, timeout=_TIMEOUT_S, stdout=subprocess.DEVNULL)
+    subprocess.run(
+        [*map(str, conda), "--no-deps", "docker-compose"], check=True, timeout=_TIMEOUT_S, stdout=subprocess.DEVNULL
+    )
     shutil.copy(folder / "compose/bin/docker-compose", folder / "usr/bin")
     for name in ("conda", "compose"):
         shutil.rmtree(folder / name)
@@ -148,7 +150,7 @@ class DockerEngine:
         )
         return home / "sshd_config"
 
-    def _wait_for(self, condition) -> None:
+    def _wait_for(self, condition: Callable[[], bool]) -> None:
         deadline_s = time.monotonic() + 120
         while not condition():
             assert time.monotonic() < deadline_s, (self.home / "engine.log").read_text()[-3000:]

@@ -95,7 +95,7 @@ def build_dashboards(docker: DockerEngine, product: str, version: str) -> None:
 
 def build_helper(docker: DockerEngine) -> None:
     if not _exists(docker, HELPER):
-        pack = ["tar", "-C", base.base(), *(f"--exclude={one}" for one in _UNUSED), "-cf", "-", "."]
+        pack = ["tar", "-C", str(base.base()), *(f"--exclude={one}" for one in _UNUSED), "-cf", "-", "."]
         docker.run("import", "-", HELPER, stdin=subprocess.run(pack, stdout=subprocess.PIPE, check=True).stdout)
 
 

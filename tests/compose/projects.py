@@ -72,11 +72,10 @@ class Project:
         assert self.is_serving(), self.compose("logs", "--tail=40")
 
     def inspect(self, service: str) -> dict[str, Any]:
-        (found,) = json.loads(self.docker.run("inspect", f"{NAME}-{service}-1"))
-        return found
+        return dict(json.loads(self.docker.run("inspect", f"{NAME}-{service}-1"))[0])
 
     def get_tag(self, service: str) -> str:
-        return self.inspect(service)["Config"]["Image"].rpartition(":")[2]
+        return str(self.inspect(service)["Config"]["Image"]).rpartition(":")[2]
 
     def list_starts(self) -> list[str]:
         """Return the ID and start time of each running container. Equal results prove that nothing was restarted."""
@@ -136,7 +135,7 @@ class Project:
     def is_idle(self) -> bool:
         """Return whether no process holds the cluster's lease. A task holds it until its cleanup has ended."""
         with closing(sqlite3.connect(self.home / "shardlift.db", timeout=60)) as database:
-            return database.execute("SELECT max(lease_until) FROM cluster").fetchone()[0] < time.time()
+            return float(database.execute("SELECT max(lease_until) FROM cluster").fetchone()[0]) < time.time()
 
     def find_url(self, service: str = "") -> str:
         (network,) = self.inspect(service or self.nodes[0])["NetworkSettings"]["Networks"].values()
@@ -188,7 +187,7 @@ class Project:
 
 
 def has_ended(task: Task) -> bool:
-    return task["status"] != "RUNNING"
+    return str(task["status"]) != "RUNNING"
 
 
 def unverified() -> ssl.SSLContext:

@@ -16,8 +16,8 @@ from tests.compose.projects import Project
 from tests.hosts.installed_agent import INJECTED
 from tests.support.quick_start import Shardlift
 
-# A call is named after its verb: `stop`, `up:--no-start`, `helper:keep`, or `write:file`. A read is logged once
-# between two changes, because the number of polls varies. The relay and what it polls are left alone.
+# A call is named after its verb: `stop`, `up:--no-start`, `helper:keep`, `write:file`. The place of a change includes
+# the two changes before it. That of a read includes only the last stop or start. The relay is left alone.
 _WRAPPER = r"""#!/bin/sh
 name=$1 previous= changes=yes
 case ${0##*/}:$1 in
@@ -38,23 +38,21 @@ case $name in config | --dry-run | ps | inspect | image* | info | top | diff | c
 case $name in helper:store-image | load) sleep 0.3 ;; esac  # the end of a pipe comes second
 (
     umask 0 && cd STATE && flock 9 || exit
-    test -z "$changes" || : >reads
-    grep -qsxe "$name" reads || printf '%s ' "$name" >>calls
-    test -n "$changes" || echo "$name" >>reads
-    test -e fault || exit 0
-    read -r mode trigger <fault
-    read -r calls <calls
+    place="$(tail -n 2 changes 2>/dev/null | tr '\n' ' ')$name"
+    test -n "$changes" || place="$(grep -sxe stop -e start changes | tail -n 1) $name"
+    test -z "$changes" || echo "$name" >>changes
+    test -e fault && read -r mode trigger <fault || exit 0
+    case $mode in
+    step) test -z "$changes" || echo "$name" >waiting; while test -e waiting; do sleep 0.02; done; exit 0 ;;
+    pause) test "$name" != "$trigger" || { : >failed; while test -e fault; do sleep 0.05; done; }; exit 0 ;;
+    once) test -n "$changes" && test ! -e failed || exit 0 ;;
+    esac
     if test -e failed; then
-        test "$mode" = permanent && grep -qxe "$name" failed || exit 0
-    elif test "$mode" = step; then
-        test -z "$changes" || echo "$name" >waiting
-        while test -e waiting; do sleep 0.02; done
-        exit 0
+        grep -qxe "$name" failed || exit 0
     else
-        case " $calls" in *" $trigger") ;; *) exit 0 ;; esac
+        ! grep -qsxe "$mode $place" places skipped && echo "$mode $place" >>places || exit 0
     fi
     echo "$name" >>failed
-    test "$mode" != pause || { while test -e fault; do sleep 0.05; done; exit 0; }
     echo 'Error response from daemon: INJECTED' >&2
     exit 1
 ) 9<STATE && exec REAL "$@"
@@ -63,7 +61,7 @@ case $name in helper:store-image | load) sleep 0.3 ;; esac  # the end of a pipe 
 
 @dataclass(frozen=True)
 class WrappedDocker:
-    """It has the methods of `InstalledAgent`. There is only one host, so they ignore that argument."""
+    """A sweep uses it like `InstalledAgent`. There is only one host, so the methods ignore that argument."""
 
     project: Project
 
@@ -83,16 +81,13 @@ class WrappedDocker:
             (programs / name).chmod(0o755)
         monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
 
-    def reset(self, _host: str = "") -> None:
-        for file in self._state.iterdir():
-            file.unlink(missing_ok=True)
+    def inject(self, _host: str, *, permanent: bool) -> None:
+        """Fail the first call at a new place. `permanent`: also later calls of its name. Otherwise, spare reads."""
+        self._set_fault("permanent" if permanent else "once")
 
-    def inject(self, _host: str, *calls: str, permanent: bool = True) -> None:
-        self._set_fault("permanent" if permanent else "once", calls)
-
-    def pause_before(self, *calls: str) -> None:
-        """Let the last of these consecutive calls wait until `repair`."""
-        self._set_fault("pause", calls)
+    def pause_before(self, call: str) -> None:
+        """Let the first call of this name wait until `repair`."""
+        self._set_fault(f"pause {call}")
 
     def step_through(self, process: Shardlift) -> Iterator[str]:
         """Yield the name of each call that changes something, while it waits. Call `pause_always` first."""
@@ -104,7 +99,7 @@ class WrappedDocker:
             time.sleep(0.02)
 
     def pause_always(self) -> None:
-        self._set_fault("step", ())
+        self._set_fault("step")
 
     @property
     def has_triggered(self) -> bool:
@@ -118,9 +113,16 @@ class WrappedDocker:
         """Wait until the cleanup that follows a successful task has run, or a call has failed."""
         self.project.wait_for(lambda: self.has_triggered or self.project.is_idle(), 120)
 
-    def list_calls(self, _host: str = "") -> list[str]:
-        return (self._state / "calls").read_text().split()
+    def list_places(self) -> list[str]:
+        """Return the places at which a call has failed, each with its mode."""
+        return (self._state / "places").read_text().splitlines()
 
-    def _set_fault(self, mode: str, calls: tuple[str, ...]) -> None:
-        self.reset()
-        (self._state / "fault").write_text(f"{mode} {' '.join(calls)}\n")
+    def skip_once(self) -> None:
+        """Inject no single failure at the place of the last permanent one."""
+        with (self._state / "skipped").open("a") as file:
+            file.write(self.list_places()[-1].replace("permanent", "once") + "\n")
+
+    def _set_fault(self, fault: str) -> None:
+        for name in ("changes", "failed"):
+            (self._state / name).unlink(missing_ok=True)
+        (self._state / "fault").write_text(f"{fault}\n")

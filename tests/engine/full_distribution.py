@@ -72,7 +72,9 @@ def _build_elasticsearch(reference: str, folder: Path) -> None:
 def _install(package: str, folder: Path) -> Path:
     prefix = folder / "conda" / package.partition("=")[0]
     command = [needs.micromamba(), "create", "-qy", "-r", folder / "conda/root", "-p", prefix, "-c", "conda-forge"]
-    subprocess.run([*command, "--no-deps", package], check=True, timeout=_DOWNLOAD_S, stdout=subprocess.DEVNULL)
+    subprocess.run(
+        [*map(str, command), "--no-deps", package], check=True, timeout=_DOWNLOAD_S, stdout=subprocess.DEVNULL
+    )
     return prefix
 
 

@@ -28,7 +28,7 @@ class Server:
 
     def __init__(self, home: Path, points: Path | None = None) -> None:
         self.home = home
-        self._words = ("shardlift", "serve", "--port", "0")
+        self._words: tuple[str, ...] = ("shardlift", "serve", "--port", "0")
         if points is not None:
             self._words = ("tests.engine.crashing_serve", str(home), str(points))
 

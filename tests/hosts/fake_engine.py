@@ -137,7 +137,7 @@ class Node:
         connection = HTTPConnection(address, 9300, timeout=_SILENT_S)  # reconnects after `close`
         while True:
             try:
-                connection.request("GET", "/said")
+                connection.request("GET", "/said", headers={"From": self.address})  # which can be a name
                 said = json.load(connection.getresponse())
             except (OSError, ValueError, HTTPException):
                 connection.close()
@@ -503,7 +503,7 @@ class Transport(Handler):
 
     def answer(self, body: bytes) -> tuple[int, Any]:
         if self.path == "/said":
-            self.node.meet(self.client_address[0])
+            self.node.meet(self.headers["From"])
             return 200, self.node.said()
         return self.ask_master(body) if self.node.master == self.node.own["name"] else _NO_MASTER
 

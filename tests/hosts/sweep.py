@@ -122,7 +122,7 @@ class Sweep(ABC):
         assert "Traceback" not in printed
         if code and INJECTED not in " ".join(printed.split()):
             assert failures, "the command has failed without a fault"
-            self.hidden_causes.append(trigger)
+            self.hidden_causes.append(trigger or [printed])
         assert self.list_foreign_files() == self._foreign
         if code and all(task[field] == before[field] for field in ("task_id", "status", "ended_at")):
             assert serving or self._printed_command, "a refused command has stopped a node"

@@ -23,6 +23,7 @@ SOURCE = Path(shardlift.__file__).parent
 METHODS = {"match", "fullmatch", "search", "sub", "subn", "split", "findall", "finditer"}
 # Files with a pattern that is slow or made of variables, and why no request and no user of a cluster can exploit it.
 EXEMPT = {
+    "hosts/compose/image_edits.py": "literal versions and names, searched in the operator's own Compose files",
     "hosts/configuration/moved_settings.py": "a choice of the literal names of hosts",
     "hosts/moving/node_certificates.py": "only the operator's configuration of a node",
     "hosts/ssh/ssh_config.py": "only the operator's ssh_config",

@@ -246,7 +246,7 @@ def agents_of(body: Json) -> frozenset[str]:
 
 def is_old_security(body: Json) -> bool:
     """Return whether the documents have the older format. Raises ValueError if the plugin says something else."""
-    if "no handler found" in str(body.get("error")):  # the plugin is installed, but disabled
+    if "no handler found" in str(body.get("error")):  # the plugin is disabled, or that of OpenSearch 3
         return False
     message = str(body["message"])
     if "already migrated" in message:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from types import SimpleNamespace
 
 import httpx
@@ -25,6 +26,25 @@ class ComposeSweep(Sweep):
         super().__init__(
             SimpleNamespace(home=project.home, run=project.run, wait_for=project.wait_for_task), docker, ""
         )
+
+    def sweep(self) -> None:
+        """The wrapper chooses the calls, so that the places of retries and recoveries also get their fault."""
+        self.prepare()
+        self.project.run(*self.words)
+        self.finish()
+        for permanent in (True, False):
+            is_complete = False
+            while not is_complete:
+                is_new_task = not self._printed_command
+                failures = self._fail_call([], permanent=permanent)
+                is_complete = is_new_task and not failures
+                if permanent and failures == 1:  # a single failure would be the same run again
+                    self.agent.skip_once()
+                print("====", time.strftime("%X"), self.agent.list_places()[-1])
+        self.finish()
+        print("==== faults:", len(self.agent.list_places()))
+        assert {"stop", "start"} <= {place.split()[-1] for place in self.agent.list_places()}
+        assert self.hidden_causes == [], "the output must show Docker's error"
 
     def call(self, method: str, path: str) -> httpx.Response:
         return self.project.call(method, path)

@@ -235,7 +235,7 @@ def test_a_disk_fills_up(
             assert "image:" in project.read(), "the Compose file must be whole"
 
         assert code
-        assert any(word in printed.lower() for word in ("space", "room"))
+        assert any(word in printed.lower() for word in ("no space", "too full"))
         project.run(*(("task", "retry", NAME) if "task retry" in printed else UPGRADE), "--watch")
         if project.list_versions() == [FAKE_NEW]:
             project.run(*ROLLBACK, "--watch")

@@ -9,7 +9,6 @@ from pathlib import Path
 import httpx
 import pytest
 
-from shardlift.cli.connection.home_server import own_server
 from tests.compose.examples import (
     DASHBOARDS_SERVICE,
     FAKE,
@@ -80,17 +79,18 @@ def test_the_web_ui_adopts_and_the_css_api_upgrades(project: Project) -> None:
     start_three_nodes(project, fake=True)
     project.call("PUT", "/books", {"settings": {"number_of_replicas": 1}}).raise_for_status()
     with project.serving(), httpx.Client(follow_redirects=True, headers={"accept": "text/html"}, timeout=120) as web:
-        server = own_server(project.home)
-        web.get(re.findall(r"http\S+", project.run("open", "--print"))[0]).raise_for_status()
-        form = {"csrf": re.findall(r'data-csrf="(\w+)"', web.get(f"{server.url}/help").text)[0]}
+        server = json.loads((project.home / "serve.json").read_text())
+        url = server["address"]
+        web.get(json.loads(project.run("open", "--json"))["url"]).raise_for_status()
+        form = {"csrf": re.findall(r'data-csrf="(\w+)"', web.get(f"{url}/help").text)[0]}
         form |= {"compose": str(project.directory)}
-        assert f'name="name" value="{NAME}"' in web.post(f"{server.url}/add/checks", data=form).text
-        web.post(f"{server.url}/add", data=form | {"name": NAME}).raise_for_status()
+        assert f'name="name" value="{NAME}"' in web.post(f"{url}/add/checks", data=form).text
+        web.post(f"{url}/add", data=form | {"name": NAME}).raise_for_status()
         cluster = json.loads(project.run("cluster", "show", NAME, "--json"))
-        assert f'value="{project.directory}"' in web.get(f"{server.url}/add?cluster={cluster['cluster_id']}").text
+        assert f'value="{project.directory}"' in web.get(f"{url}/add?cluster={cluster['cluster_id']}").text
 
-        base = f"{server.url}/v1.0/{cluster['project_id']}/clusters/{cluster['cluster_id']}"
-        with httpx.Client(base_url=base, headers={"X-Auth-Token": server.token}, timeout=120) as css:
+        base = f"{url}/v1.0/{cluster['project_id']}/clusters/{cluster['cluster_id']}"
+        with httpx.Client(base_url=base, headers={"X-Auth-Token": server["owner_token"]}, timeout=120) as css:
             images = css.get("/target/cross/images").raise_for_status().json()["imageInfoList"]
             (image,) = [one["id"] for one in images if one["datastoreVersion"] == FAKE_NEW]
             body = {"target_image_id": image, "upgrade_type": "cross", "indices_backup_check": False, "agency": "none"}

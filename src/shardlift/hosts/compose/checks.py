@@ -203,11 +203,10 @@ async def check_surroundings(services: Services, sources: Sources, upgrade: Upgr
 
 
 def _list_clients(sources: Sources, upgraded: Sequence[str], nodes: Sequence[str]) -> list[str]:
-    pattern = re.compile(rf"(?<![\w.-])(?:{'|'.join(map(re.escape, nodes))})(?![\w.-])")
-    return [
-        name
-        for name, resolved in sources.services.items()
-        if name not in upgraded
-        and pattern.search(json.dumps([resolved.get(key) for key in ("environment", "depends_on", "network_mode")]))
-        and "discovery.seed_hosts" not in resolved.get("environment", {})
-    ]
+    clients = []
+    for name, resolved in sources.services.items():
+        text = json.dumps([resolved.get(key) for key in ("environment", "depends_on", "network_mode")])
+        words = set(re.findall(r"[\w.-]+", text))
+        if name not in upgraded and words & {*nodes} and "discovery.seed_hosts" not in words:
+            clients.append(name)
+    return clients

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import takewhile
 from typing import Any
 
 from ruamel.yaml import YAML
@@ -103,9 +104,11 @@ class ComposeFile:
         if key is None or own is None or HOLD_MESSAGE not in self.get_source(own):
             return self.text
         start, end = self._find_lines(key, own)
-        disabled = re.compile(rf"(?:{_DISABLED}.*\n?|\n(?=\n*{_DISABLED}))*").match(self.text, end)
-        assert disabled is not None, "the pattern matches an empty text"
-        return self.text[:start] + re.sub(f"(?m)^{_DISABLED}", "", disabled[0]) + self.text[disabled.end() :]
+        lines = self.text[end:].split("\n")
+        count = len(list(takewhile(lambda line: not line or line.startswith(_DISABLED), lines)))
+        return self.text[:start] + "\n".join(
+            [*(line.removeprefix(_DISABLED) for line in lines[:count]), *lines[count:]]
+        )
 
     def list_changed_services(self, text: str) -> set[str]:
         """Return the services that differ in another text of this file."""

@@ -81,8 +81,9 @@ class FinalEdits:
 
 def split_image(image: str) -> tuple[str, str]:
     """Return the repository, and the tag with its digest."""
-    found = re.fullmatch(r"((?:[^@]*/)?[^/:@]*):?(.*)", image)
-    return (found[1], found[2]) if found else (image, "")
+    path, slash, name = image.partition("@")[0].rpartition("/")
+    repository = path + slash + name.partition(":")[0]
+    return repository, image.removeprefix(repository).removeprefix(":")
 
 
 def plan_image_change(sources: Sources, service: str, old_version: str, new_version: str) -> ImageChange:

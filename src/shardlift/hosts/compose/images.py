@@ -59,7 +59,8 @@ class Images:
             output = await self._docker.run(*_RUN, image_id, "-c", script, "sh", home, action=f"inspect {image}")
             names = output.decode(errors="replace")
             engine = _ENGINE_JAR.search(names)
-            plugins, modules = (tuple(re.findall(rf"(?m)^{one}/([^*\n]+)/$", names)) for one in ("plugins", "modules"))
+            found = re.findall(r"(?m)^(plugins|modules)/([^*/\n]+)/$", names)
+            plugins, modules = (tuple(name for kind, name in found if kind == one) for one in ("plugins", "modules"))
             self._contents[image_id] = ImageContents(f"{engine[1]}:{engine[2]}" if engine else "", plugins, modules)
         return self._contents[image_id]
 
