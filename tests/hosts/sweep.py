@@ -133,7 +133,7 @@ class Sweep(ABC):
             found = _RECOVERY_COMMAND.findall(printed)
             assert found, "the task has failed, and no command was printed"
             self._printed_command = found[-1].split()
-            if task["kind"] == "ROLLING_BACK":
+            if task["kind"] == "ROLLING_BACK" and "rollback" not in self.words:  # an automatic one
                 self.finish()
         return failures
 
