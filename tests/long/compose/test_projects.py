@@ -8,6 +8,8 @@ from pathlib import Path
 
 import httpx
 import pytest
+from huaweicloudsdkcore.auth.credentials import BasicCredentials
+from huaweicloudsdkcss import v1
 
 from tests.compose.examples import (
     DASHBOARDS_SERVICE,
@@ -20,6 +22,7 @@ from tests.compose.examples import (
 )
 from tests.compose.images import HELPER, build_dashboards
 from tests.compose.projects import NAME, Project, has_ended
+from tests.support.quick_start import command
 
 UPGRADE = ("upgrade", NAME, "--to", FAKE_NEW, "--downtime", "--watch")
 
@@ -79,8 +82,7 @@ def test_the_web_ui_adopts_and_the_css_api_upgrades(project: Project) -> None:
     start_three_nodes(project, fake=True)
     project.call("PUT", "/books", {"settings": {"number_of_replicas": 1}}).raise_for_status()
     with project.serving(), httpx.Client(follow_redirects=True, headers={"accept": "text/html"}, timeout=120) as web:
-        server = json.loads((project.home / "serve.json").read_text())
-        url = server["address"]
+        url = json.loads((project.home / "serve.json").read_text())["address"]
         web.get(json.loads(project.run("open", "--json"))["url"]).raise_for_status()
         form = {"csrf": re.findall(r'data-csrf="(\w+)"', web.get(f"{url}/help").text)[0]}
         form |= {"compose": str(project.directory)}
@@ -89,16 +91,17 @@ def test_the_web_ui_adopts_and_the_css_api_upgrades(project: Project) -> None:
         cluster = json.loads(project.run("cluster", "show", NAME, "--json"))
         assert f'value="{project.directory}"' in web.get(f"{url}/add?cluster={cluster['cluster_id']}").text
 
-        base = f"{url}/v1.0/{cluster['project_id']}/clusters/{cluster['cluster_id']}"
-        with httpx.Client(base_url=base, headers={"X-Auth-Token": server["owner_token"]}, timeout=120) as css:
-            images = css.get("/target/cross/images").raise_for_status().json()["imageInfoList"]
-            (image,) = [one["id"] for one in images if one["datastoreVersion"] == FAKE_NEW]
-            body = {"target_image_id": image, "upgrade_type": "cross", "indices_backup_check": False, "agency": "none"}
-            assert (response := css.post("/upgrade", json=body)).is_success, response.text
-            assert project.wait_for_task(has_ended)["status"] == "SUCCESS"
-            (detail,) = css.get("/upgrade/detail").raise_for_status().json()["detailList"]
+        key, cluster_id = json.loads(command(project.home, "key", "create", "--json")), cluster["cluster_id"]
+        credentials = BasicCredentials(key["ak"], key["sk"], key["project_id"])
+        css = v1.CssClient.new_builder().with_credentials(credentials).with_endpoint(url).build()
+        images = css.list_images(v1.ListImagesRequest(cluster_id, "cross")).image_info_list
+        (image,) = [one.id for one in images if one.datastore_version == FAKE_NEW]
+        body = v1.UpgradingTheKernelBody(image, "cross", indices_backup_check=False, agency="css_upgrade_agency")
+        css.upgrade_core(v1.UpgradeCoreRequest(cluster_id, "all", body))
+        project.wait_for_task(has_ended)
+        (detail,) = css.upgrade_detail(v1.UpgradeDetailRequest(cluster_id)).detail_list
         project.wait_for(project.is_idle)
-    assert (detail["status"], sorted(detail["completedNodes"].split(","))) == ("SUCCESS", sorted(project.nodes))
+    assert (detail.status, sorted(detail.completed_nodes.split(","))) == ("SUCCESS", sorted(project.nodes))
     assert project.list_versions() == [FAKE_NEW] * 3
     project.assert_up_changes_nothing()
     project.assert_nothing_left()
