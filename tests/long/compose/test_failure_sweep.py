@@ -54,7 +54,7 @@ class ComposeSweep(Sweep):
 
     def assert_restored(self) -> None:
         project = self.project
-        project.wait_for(project.is_idle)
+        project.wait_for(lambda: project.is_idle() and not (project.home / "compose").exists())  # it retries a cleanup
         assert self.list_versions() == [FAKE_OLD] * self.node_count
         assert project.call("HEAD", "/books").is_success
         assert not any(project.call("GET", "/_cluster/settings").json().values())
