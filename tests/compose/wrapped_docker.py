@@ -17,13 +17,13 @@ from tests.hosts.installed_agent import INJECTED
 from tests.support.quick_start import Shardlift
 
 # A call is named after its verb: `stop`, `up:--no-start`, `helper:keep`, `write:file`. The place of a change includes
-# the two changes before it. That of a read includes only the last stop or start. The relay is left alone.
+# the two changes before it. That of a read includes only the last stop or start. The relay and `info` are left alone.
 _WRAPPER = r"""#!/bin/sh
 name=$1 previous= changes=yes
 case ${0##*/}:$1 in
 sync:*.json.new) name=write:state ;;
 sync:*/.shardlift.*) name=write:file ;;
-sync:* | docker:exec | docker:logs) exec REAL "$@" ;;
+sync:* | docker:exec | docker:logs | docker:info) exec REAL "$@" ;;
 docker:ps) test "$3" != --latest || exec REAL "$@" ;;
 esac
 for word; do
@@ -34,7 +34,7 @@ for word; do
     esac
     previous=$word
 done
-case $name in config | --dry-run | ps | inspect | image* | info | top | diff | cp | run | volume) changes= ;; esac
+case $name in config | --dry-run | ps | inspect | image* | top | diff | cp | run | volume) changes= ;; esac
 case $name in helper:store-image | load) sleep 0.3 ;; esac  # the end of a pipe comes second
 (
     umask 0 && cd STATE && flock 9 || exit

@@ -8,6 +8,7 @@ import subprocess
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -18,7 +19,7 @@ from shardlift.system.clock import SystemClock
 from shardlift.work.comparison.bench import Bench
 
 MIB = 1 << 20
-_SCRIPT = Path(systemd.__file__).parent / "shell" / "sandbox.sh"
+_SCRIPT = Path(systemd.__file__).parent / "shell" / "ask.sh"
 
 
 @dataclass
@@ -26,6 +27,7 @@ class Agent:
     """Runs the relay of the real script on this machine."""
 
     port: int
+    host = SimpleNamespace(name="h1")
 
     async def relay(self, *_words: str, stdin: bytes, timeout_s: float) -> bytes:
         line = f'. {_SCRIPT} && bash -c "$ASK" bash 60 $ANSWERS_BYTES {self.port}'

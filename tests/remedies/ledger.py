@@ -153,7 +153,7 @@ LEDGER: dict[str, Tried | Untried] = {
     "commands.sudo": Tried(1, f"{_AGENT}test_sudo_needs_no_terminal_after_the_printed_line"),
     "of_task._remedies": Untried(1, "it only searches files"),
     # Commands on Docker hosts
-    "containers.advise_mount": Tried(1, f"{_COMPOSE}test_refusals.py::test_data_inside_the_container"),
+    "containers.advise_mount": Tried(2, f"{_COMPOSE}test_refusals.py::test_data_inside_the_container"),
     "dashboards._wait_until_ready": Tried(
         1, f"{_COMPOSE}test_faults.py::test_dashboards_that_do_not_start_leave_the_nodes_upgraded"
     ),

@@ -36,9 +36,9 @@ BY_URL = """\
 ! If such a node ever loses its data folder, it forms a new       bootstrap_over
   cluster of its own
     data-0, data-1, data-2
-    Seen: its configuration file still has cluster.initial_cluster_manager_nodes
-    Remove this line on each host; it is only for the first start of a new
-    cluster
+    Seen: cluster.initial_cluster_manager_nodes is still set
+    Remove the setting from each settings file; it is only for the first start
+    of a new cluster
 
 Plan: 3 nodes, one at a time
   1  data-1  keeps its data

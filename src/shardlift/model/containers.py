@@ -15,7 +15,8 @@ def advise_mount(container: str, path: str, copy: str, user: str = "1000:1000") 
         "mkdir {} && docker stop -t 120 {} && docker cp {} {} && sudo chown -R {} {}",
         *(copy, container, f"{container}:{path}/.", copy, user, copy),
     )
-    return f"run `{steps}`, add the volume `{copy}:{path}` to the service, and recreate the container"
+    volume = command("{}", f"{copy}:{path}")
+    return f"run `{steps}`, add the volume `{volume}` to the service, and recreate the container"
 
 
 def advise_adoption(cluster: Cluster) -> str:

@@ -13,6 +13,7 @@ from tests.compose.examples import DASHBOARDS_SERVICE, FAKE, FAKE_NEW, FAKE_OLD,
 from tests.compose.projects import NAME, Project, has_ended
 from tests.compose.small_disk import filled, small_disk
 from tests.compose.wrapped_docker import WrappedDocker
+from tests.hosts.installed_agent import INJECTED
 
 UPGRADE = ("upgrade", NAME, "--to", FAKE_NEW, "--downtime", "--no-rehearse")
 ROLLBACK = ("task", "rollback", NAME, "--yes", "--no-rehearse")
@@ -159,6 +160,20 @@ def test_the_user_edits_the_files_during_the_task(
     assert_runs(project, FAKE_NEW)
     project.run(*ROLLBACK, "--watch")
     assert project.read() == f"# mine\n{text}"
+
+
+def test_a_check_shows_the_error_of_each_failed_call(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
+    start_fake_node(project)
+    docker = WrappedDocker(project)
+    docker.install(monkeypatch)
+    project.adopt()
+    while True:
+        docker.inject("", permanent=True)
+        code, printed = project.try_run("check", NAME, "--to", FAKE_NEW, "--downtime")
+        if not docker.repair():
+            break
+        assert code == 0 or INJECTED in " ".join(printed.split())
+    assert "top" in " ".join(docker.list_places())
 
 
 def test_an_image_is_pulled_before_the_stop_and_a_failed_pull_stops_nothing(project: Project) -> None:

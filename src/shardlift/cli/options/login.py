@@ -105,7 +105,7 @@ def host_access(ssh: str | None, sudo_password_file: str | None, *, here: bool, 
     login = ssh_login(f"{user}@", sudo_password_file)
     if not host:
         raise UsageError(
-            "with --compose, --ssh needs the Docker host", field="--ssh", value=ssh, remedy=f"give `--ssh {ssh}HOST`"
+            "with --compose, --ssh needs the Docker host", field="--ssh", value=ssh, remedy="give `--ssh USER@HOST`"
         )
     return {"ssh": login, "compose": {"directory": compose, "host": host.strip("[]")}}
 

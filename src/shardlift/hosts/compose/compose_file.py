@@ -126,7 +126,7 @@ class ComposeFile:
         if not isinstance(node, MappingNode | SequenceNode) or node.flow_style:
             raise DriverError(
                 f"Shardlift cannot edit {'.'.join(path)} in {self.name} without changing other lines",
-                remedy=f"write `{path[-1]}:` there as a block of its own, with one entry on each line",
+                remedy=f"write {path[-1]} there as a block of its own, with one entry on each line",
             )
         return node
 

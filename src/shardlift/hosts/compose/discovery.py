@@ -68,6 +68,11 @@ def list_label_files(container: Container) -> tuple[tuple[str, ...], tuple[str, 
 async def probe_node(docker: Docker, container: Container) -> ComposeNode | None:
     """Return the node that a running container has, or None. A setup service can have the same image, but no node."""
     processes = await docker.call(("docker", "top", container.id, "-o", "pid,args", "ww"))
+    if processes.code and not re.search(r"(?i)is not running|is restarting|no such container", processes.stderr):
+        raise DriverError(
+            f"cannot list the processes of {container.service}: {summarize_error(processes)}",
+            remedy="fix the cause, then retry",
+        )
     paths = dict(_PATH_OPTION.findall(processes.stdout.decode(errors="replace")))
     if "home" not in paths:
         return None
