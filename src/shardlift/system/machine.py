@@ -12,7 +12,7 @@ def read_machine_id() -> str:
     """Return a digest of systemd's machine ID, which must not be exposed. Without one, use the host name."""
     identity = ""
     with suppress(OSError):
-        identity = Path("/etc/machine-id").read_text("ascii", "replace").strip()
+        identity = Path("/etc/machine-id").read_text("utf-8", "replace").strip()
     return hashlib.sha256(f"shardlift {identity or socket.gethostname()}".encode()).hexdigest()[:32]
 
 
