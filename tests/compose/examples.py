@@ -11,6 +11,7 @@ from shardlift.engine.roles import role_of
 from shardlift.model import EngineKind
 from tests.compose import images
 from tests.compose.projects import Project
+from tests.engine.application import ROLES, USER
 from tests.engine.secured import ADMIN, LOGIN, bcrypt
 from tests.hosts.books import security
 from tests.support.hosts.certificates import Authority
@@ -138,11 +139,12 @@ def start_opensearch(project: Project, data: str, more: str = "") -> None:
 
 def start_elasticsearch(project: Project, version: str, data: str, more: str = "") -> None:
     """Like `start_opensearch`, with the version in the Compose file. `more`: further services."""
-    logins = {ADMIN: "superuser", LOGIN: "shardlift"}
+    logins = {ADMIN: "superuser", LOGIN: "shardlift", USER: "shop"}
+    roles = {"shardlift": role_of(EngineKind.ELASTICSEARCH, upgrades=True), "shop": ROLES["elasticsearch"]}
     project.write({
         "users": "".join(f"{user}:{bcrypt(password)}\n" for user, password in logins),
         "users_roles": "".join(f"{role}:{user}\n" for (user, _), role in logins.items()),
-        "roles.yml": json.dumps({"shardlift": role_of(EngineKind.ELASTICSEARCH, upgrades=True)}),
+        "roles.yml": "".join(f"{name}: {json.dumps(role)}\n" for name, role in roles.items()),
     })  # fmt: skip
     _start_secured(project, _SECURED_ELASTICSEARCH.replace("MORE", more).replace("VERSION", version), data)
 

@@ -20,7 +20,7 @@ INDICES = f"{PRODUCTS},{EVENTS},{ORDERS}-*,{VECTORS}"
 _COUNT = 6
 _ONE_SHARD = {"number_of_shards": 1, "auto_expand_replicas": "0-1"}
 _PATTERNS = ["products*", "cheap", "events*", ".ds-events*", "orders*", VECTORS]
-_ROLES = {
+ROLES = {
     "opensearch": {
         "cluster_permissions": ["cluster_composite_ops", "indices:data/read/search/template"],
         "index_permissions": [
@@ -64,15 +64,18 @@ class Application:
     def add_user(self) -> None:
         """Create the user and its role. A new cluster gets them from its configuration management."""
         if self._is_opensearch:
-            self.admin("PUT _plugins/_security/api/roles/shop", _ROLES[self.engine])
+            self.admin("PUT _plugins/_security/api/roles/shop", ROLES[self.engine])
             user = {"password": USER[1], "opendistro_security_roles": ["shop"]}
             self.admin(f"PUT _plugins/_security/api/internalusers/{USER[0]}", user)
         else:
-            self.admin("PUT _xpack/security/role/shop", _ROLES[self.engine])
+            self.admin("PUT _xpack/security/role/shop", ROLES[self.engine])
             self.admin(f"PUT _xpack/security/user/{USER[0]}", {"password": USER[1], "roles": ["shop"]})
 
     def install(self) -> None:
         self.add_user()
+        self.install_objects()
+
+    def install_objects(self) -> None:
         self._install_products()
         self.install_orders(with_ilm=not self._is_opensearch)
         if self._is_opensearch:

@@ -48,7 +48,7 @@ def test_elasticsearch_with_kibana(project: Project, data: str) -> None:
         images.build_minimal_engine(project.docker, f"elasticsearch:{version}")
         images.build_dashboards(project.docker, "kibana", version)
     start_elasticsearch(project, old, data, _KIBANA)
-    app, text = Application(partial(_send_as_admin, project), "elasticsearch"), project.read()
+    app, text = Application(project.call, "elasticsearch"), project.read()
     app.install_orders()
     project.adopt("--user", LOGIN[0])
 
@@ -61,8 +61,18 @@ def test_elasticsearch_with_kibana(project: Project, data: str) -> None:
     assert changed == {"compose.yaml": text.replace(old, new)}
 
 
-def _send_as_admin(project: Project, method: str, path: str, body: object, _login: object) -> httpx.Response:
-    return project.call(method, path, body)
+@pytest.mark.parametrize("data", ["data", "./data"], ids=["volume", "bind mount"])
+def test_the_whole_application_works_after_a_rollback_of_elasticsearch(project: Project, data: str) -> None:
+    """6.8.23 is the vendor's full distribution. The new build lacks the modules for scripts, pipelines and ILM."""
+    old, new = "6.8.23", "7.17.29"
+    images.build_engine(project.docker, f"elasticsearch:{old}")
+    images.build_minimal_engine(project.docker, f"elasticsearch:{new}")
+    start_elasticsearch(project, old, data)
+    app = Application(project.call, "elasticsearch")
+    app.install_objects()
+    project.adopt("--user", LOGIN[0])
+
+    upgrade_and_roll_back(project, old, new, app.check, partial(app.check_orders, rollover=False))
 
 
 @contextmanager
