@@ -1,15 +1,14 @@
 """Runs the plan of one task: every node goes through the 13 sub-steps in order.
 
-The executor makes no choices of its own. To resume a task is to run it again: it skips each sub-step that is SUCCESS,
-and begins the next one again. That sub-step first checks whether its work is already done. So whenever a crash comes,
-the order holds and no effect on a host is repeated (invariant 1). The journal accepts writes only from the process
+Whatever depends on the mode is in `procedures`. Resuming a task runs it again: the executor skips each sub-step that
+is SUCCESS, and restarts the next one, which first checks whether its work is already done. So a crash never changes
+the order, or repeats an effect on a host (invariant 1). The journal accepts writes only from the process
 that holds the cluster lease (invariant 2).
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import ChainMap
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -24,39 +23,20 @@ from shardlift.execution.context import (
     ClusterContext,
     Outcome,
     RejectedError,
-    Step,
     StepContext,
     StepFailedError,
     SuspendedError,
     failure_report,
 )
-from shardlift.execution.downtime.rollback import RollbackSteps
-from shardlift.execution.downtime.state import Downtime
-from shardlift.execution.downtime.steps import DowntimeSteps
 from shardlift.execution.gates import NextNode
 from shardlift.execution.last_step import is_last
 from shardlift.execution.nodes.new_hosts import prepare_new_hosts, yet_to_move
 from shardlift.execution.preparation import prepare_task, shown
-from shardlift.execution.rejection.steps import REJECTION_STEPS
-from shardlift.execution.steps.allocation_hold import allocation_hold
-from shardlift.execution.steps.cluster_rejoin import cluster_rejoin
-from shardlift.execution.steps.configuration_backup import configuration_backup
-from shardlift.execution.steps.configuration_restoration import configuration_restoration
-from shardlift.execution.steps.data_migration import data_migration
-from shardlift.execution.steps.master_handover import master_handover
-from shardlift.execution.steps.node_replacement import node_replacement
-from shardlift.execution.steps.node_shutdown import node_shutdown
-from shardlift.execution.steps.node_start import node_start
-from shardlift.execution.steps.plugin_installation import plugin_installation
-from shardlift.execution.steps.safety_check import safety_check
-from shardlift.execution.steps.task_status_update import task_status_update
-from shardlift.execution.steps.traffic_removal import traffic_removal
+from shardlift.execution.procedures import create_procedure
 from shardlift.execution.task_end import TaskEnd
 from shardlift.execution.task_run import RelocatedError, Stop, TaskRun
 from shardlift.hosts.protocol import HostUnreachableError
 from shardlift.model import (
-    ALLOCATION_ENABLE,
-    AT_ONCE,
     NodePlan,
     StepRow,
     StepStatus,
@@ -69,22 +49,6 @@ from shardlift.model import (
 from shardlift.store.database import StoreError
 
 _log = structlog.get_logger(__name__)
-
-STEPS: dict[SubStep, Step] = {
-    SubStep.DATA_MIGRATION: data_migration,
-    SubStep.SAFETY_CHECK: safety_check,
-    SubStep.MASTER_HANDOVER: master_handover,
-    SubStep.TRAFFIC_REMOVAL: traffic_removal,
-    SubStep.ALLOCATION_HOLD: allocation_hold,
-    SubStep.CONFIGURATION_BACKUP: configuration_backup,
-    SubStep.NODE_SHUTDOWN: node_shutdown,
-    SubStep.NODE_REPLACEMENT: node_replacement,
-    SubStep.CONFIGURATION_RESTORATION: configuration_restoration,
-    SubStep.PLUGIN_INSTALLATION: plugin_installation,
-    SubStep.NODE_START: node_start,
-    SubStep.CLUSTER_REJOIN: cluster_rejoin,
-    SubStep.TASK_STATUS_UPDATE: task_status_update,
-}
 
 T = TypeVar("T")
 
@@ -108,13 +72,6 @@ def _ignore(_event: Event) -> None:
     return None
 
 
-def _own_steps(task: Task, downtime: Downtime | None) -> dict[SubStep, Step]:
-    """Return the sub-steps that differ from `STEPS` in this task."""
-    if downtime is None:
-        return dict(REJECTION_STEPS) if task.kind is TaskKind.REJECTING else {}
-    return dict((RollbackSteps if downtime.rolls_back else DowntimeSteps)(downtime).steps)
-
-
 class Executor:
     """Runs one task to its end. It stops earlier if it loses its cluster lease or the database, or if it is cancelled.
 
@@ -134,8 +91,8 @@ class Executor:
         self._observer = observer
         self._try_later = try_later
         self._run = TaskRun(context, task)
-        self._end = TaskEnd(self._run)
-        self._steps = ChainMap(_own_steps(task, self._run.downtime), STEPS)
+        self._procedure = create_procedure(self._run)
+        self._end = TaskEnd(self._procedure)
         self._resuming = True
         self._at_work: list[str] = []
 
@@ -204,7 +161,7 @@ class Executor:
 
     async def _wait_for_gates(self, batch: tuple[NodePlan, ...]) -> None:
         """Wait until the batch may begin. A batch that has begun never waits here."""
-        if not self._run.resume_state.untouched(batch) or self._task.kind is TaskKind.ROLLING_BACK:
+        if not self._run.resume_state.untouched(batch) or not self._procedure.waits_for_gates:
             return
         context, node = self._context, batch[0]
         interval_s = context.settings.gate_interval_s
@@ -220,14 +177,13 @@ class Executor:
         """Prepare what the whole task needs."""
         if all(row.status is StepStatus.SUCCESS for row in self._run.rows.values()):
             return
-        if self._run.downtime is None:  # in a downtime, no copy moves
-            await self._run.retry(self._run.hold)
+        await self._procedure.hold_cluster()
         if self._task.policy.operated:  # who works on the hosts also brings the release there
             return
         hosts = self._context.hosts
         if hosts.inspects:
             await self._run.undo_log.begin_on_hosts()
-        if self._task.kind is not TaskKind.REBOOTING and self._task.plan.undoes is None:
+        if self._task.kind is not TaskKind.REBOOTING and self._procedure.installs_image:
             await hosts.prepare(self._context.image)
         # Once a node has begun, it may be down. Sub-step 5 of each node brings its new host up to date.
         if all(row.status is StepStatus.WAITING for row in self._run.rows.values()):
@@ -280,17 +236,12 @@ class Executor:
         So no node stops before every node may stop, and all boot at the same time. Nodes that are already down, after a
         crash or a failure, come back before the others go on.
         """
-        for number, group in enumerate(await self._before_steps(lambda: self._run.retry(lambda: self._groups(batch)))):
+        groups = await self._before_steps(lambda: self._run.retry(lambda: self._procedure.resume(batch)))
+        for number, group in enumerate(groups):
             self._resuming = self._resuming or number > 0
             await self._run_steps(group)
         for plan in batch:
             await self._context.journal.node_switched(plan.node_id, self._context.image.id, plan.to_zone)
-
-    async def _groups(self, batch: tuple[NodePlan, ...]) -> tuple[tuple[NodePlan, ...], ...]:
-        if self._run.downtime is None:
-            return await self._run.resume_state.groups(batch)
-        await self._run.downtime.resume()
-        return (batch,)
 
     async def _run_steps(self, group: tuple[NodePlan, ...]) -> None:
         self._at_work = [plan.name for plan in group]
@@ -298,12 +249,11 @@ class Executor:
             todo = [plan for plan in group if not self._run.done(plan.name, step)]
             if not todo:
                 continue
-            may_abort = await self._before_steps(partial(self._may_abort_before, todo, step))
+            may_abort = await self._before_steps(partial(self._procedure.may_abort_before, todo, step))
             if may_abort and (await self._context.journal.control(self._task.id)).aborting:
                 raise AbortedError("an operator aborted the task")
             resuming, self._resuming = self._resuming, False
-            usual = [todo] if step in AT_ONCE else [[plan] for plan in todo]
-            for wave in usual if self._run.downtime is None else self._run.downtime.waves(step, todo):
+            for wave in self._procedure.split_into_waves(step, todo):
                 await self._run_at_once(wave, step, resuming=resuming)
             if self._run.relocated:
                 raise RelocatedError
@@ -322,28 +272,16 @@ class Executor:
         for error in sorted(errors, key=lambda one: isinstance(one, Stop)):
             raise error
 
-    async def _may_abort_before(self, plans: Sequence[NodePlan], step: SubStep) -> bool:
-        """Whether the task may end here. Up to the shutdown, it leaves the node as it was; after that it finishes it.
-
-        An earlier run may have stopped the process and crashed before it could say so. A half-upgraded node that
-        someone has started is finished, too.
-        """
-        if self._run.downtime is not None:
-            return await self._run.downtime.may_abort_before(step)
-        if step > SubStep.NODE_SHUTDOWN or any(self._run.resume_state.change_begun(plan.name) for plan in plans):
-            return False
-        return step < SubStep.NODE_SHUTDOWN or all([await self._run.resume_state.runs(plan.name) for plan in plans])
-
     async def _run_step(self, plan: NodePlan, step: SubStep, *, resuming: bool) -> None:
         context, task_id = self._context, self._task.id
-        ctx = self._run.step_context(plan, step)
+        ctx = self._procedure.create_context(plan, step)
         await context.journal.begin_step(task_id, plan.name, step, context.clock.now(), kept=ctx.other_program)
         row = self._run.rows[plan.name, step]
-        begin = row.begin if self._run.downtime is None or row.status is StepStatus.RUNNING else context.clock.now()
+        begin = self._procedure.get_start_time(row)
         self._run.rows[plan.name, step] = replace(row, status=StepStatus.RUNNING, begin=begin)
         try:
             self._observer(Event("begun", plan.name, step))
-            outcome = await self._act(ctx, step, resuming=resuming)
+            outcome = await self._procedure.run_step(ctx, step, resuming=resuming)
         except (FencedError, StoreError, AbortedError, RejectedError, SuspendedError):
             raise
         except ShardliftError as error:
@@ -363,20 +301,9 @@ class Executor:
         await self._journal_success(plan.name, step, outcome)
         self._observer(Event("journaled", plan.name, step))
 
-    async def _act(self, ctx: StepContext, step: SubStep, *, resuming: bool) -> Outcome:
-        if self._run.downtime is None:  # its sub-steps know themselves what to repeat or leave out
-            if resuming:
-                await self._repeat_checks(ctx, step)
-            if skipped := await self._run.retry(lambda: self._run.resume_state.nothing_to_protect(ctx.node.name, step)):
-                return skipped
-        return await self._run.retry(lambda: self._steps[step](ctx))
-
     async def _is_unreachable(self, error: ShardliftError) -> bool:
         """Whether to try later instead of failing: a host reboots, or this process cannot reach it or the cluster."""
-        silenced = self._run.downtime is not None and (
-            self._run.downtime.rolls_back or self._run.downtime.begun(SubStep.NODE_SHUTDOWN) is not None
-        )
-        if isinstance(error, StepFailedError) and not silenced:  # it may have waited for a silent cluster
+        if isinstance(error, StepFailedError) and not self._procedure.expects_no_response:  # it may have timed out
             try:
                 await self._context.engine.nodes()
             except EngineError as silence:
@@ -392,24 +319,6 @@ class Executor:
         aborting = (await self._context.journal.control(self._task.id)).aborting
         return (stopped or not aborting) and self._try_later(stopped=stopped)
 
-    async def _repeat_checks(self, ctx: StepContext, step: SubStep) -> None:
-        """Before a node stops, repeat what an earlier run checked, perhaps hours ago. Not if the node is down."""
-        if not SubStep.SAFETY_CHECK < step <= SubStep.NODE_SHUTDOWN:
-            return
-        if await self._run.retry(lambda: ctx.hosts.process(ctx.node)) is None:
-            return
-        if await self._run.retry(lambda: self._run.resume_state.stopped_meanwhile(ctx.node.name)):
-            return
-        alone = not ctx.also_away
-        if alone:  # if someone has started the node again, its replicas cannot return while this setting holds
-            await self._run.retry(lambda: self._run.undo_log.restore(key=ALLOCATION_ENABLE))
-        await self._run.retry(lambda: self._steps[SubStep.SAFETY_CHECK](ctx))
-        if alone and step > SubStep.ALLOCATION_HOLD:
-            await self._run.retry(lambda: self._steps[SubStep.ALLOCATION_HOLD](ctx))
-        if step > SubStep.TRAFFIC_REMOVAL:
-            # The load balancer may have restarted since, and forgotten what Shardlift changed.
-            await self._run.retry(lambda: self._steps[SubStep.TRAFFIC_REMOVAL](ctx))
-
     async def _journal_success(self, node: str, step: SubStep, outcome: Outcome) -> None:
         if is_last(self._run.rows, node, step):
             await self._end.last.keep_open(node, self._context.clock.now())
@@ -422,7 +331,7 @@ class Executor:
     ) -> None:
         desc, evidence = failure_report(error, more)
         _log.warning("sub-step failed", task=self._task.id, node=node, step=step.title, error=error.message)
-        outcome = Outcome(f"{desc}{'' if self._run.downtime else self._run.resume_state.remedy(node, step)}", evidence)
+        outcome = Outcome(desc + self._procedure.advise_after_failure(node, step), evidence)
         await self._end_step(node, step, StepStatus.FAILED, outcome)
 
     async def _end_step(self, node: str, step: SubStep, status: StepStatus, outcome: Outcome) -> None:

@@ -16,7 +16,6 @@ from shardlift.execution.context import (
     ClusterContext,
     StepContext,
 )
-from shardlift.execution.downtime.state import Downtime
 from shardlift.execution.host_work.by_program import program_in
 from shardlift.execution.last_step import rows_of
 from shardlift.execution.nodes.resume_state import ResumeState
@@ -52,15 +51,13 @@ class Stop(Exception):  # noqa: N818  (it ends the run, but is no error of the p
 
 
 class TaskRun:
-    """`rows` follow the journal. `rejects`: see `StepContext`. `relocated`: a node has got another address."""
+    """`rows` follow the journal. `relocated`: a node has got another address."""
 
     def __init__(self, context: ClusterContext, task: Task) -> None:
         self.context = context
         self.task = task
         self.undo_log = UndoLog(context.journal, context.engine, task.id, task.plan.removable_settings)
         self.rows = rows_of(task)
-        self.downtime = Downtime(context, task, self.rows) if task.plan.downtime else None
-        self.rejects = task.plan.undoes if task.kind is TaskKind.REJECTING else None
         self.resume_state = ResumeState(
             task.id,
             context.cluster,
@@ -123,7 +120,7 @@ class TaskRun:
         await self.context.journal.node_moved(moved.node(plan.name), moved.access)
         self.relocated = True
 
-    def step_context(self, plan: NodePlan, step: SubStep) -> StepContext:
+    def create_context(self, plan: NodePlan, step: SubStep, must_finish: Callable[[], bool]) -> StepContext:
         context, task_id = self.context, self.task.id
 
         async def report(progress: Mapping[str, object]) -> None:
@@ -135,8 +132,7 @@ class TaskRun:
 
         async def control() -> Control:
             now = await context.journal.control(task_id)
-            begun = self.downtime.must_finish if self.downtime else self.resume_state.change_begun(plan.name)
-            return replace(now, aborting=False) if begun and step <= SubStep.NODE_SHUTDOWN else now
+            return replace(now, aborting=False) if must_finish() and step <= SubStep.NODE_SHUTDOWN else now
 
         return StepContext(
             task_id=task_id,
@@ -161,6 +157,5 @@ class TaskRun:
             also_away=self._also_away[plan.name],
             other_program=program_in(self.rows[plan.name, step].progress),
             restarts=self.task.kind is TaskKind.REBOOTING,
-            rejects=self.rejects,
             upgraded_batches=self._batches[: self._number[plan.name]],
         )

@@ -49,6 +49,18 @@ NEW_IMAGE = (TaskKind.UPGRADING, TaskKind.ROLLING_BACK, TaskKind.REJECTING)
 """The kinds that give nodes another image. After one of them, nobody can retry an earlier task."""
 
 
+class Mode(StrEnum):
+    """How a task takes its nodes through the sub-steps. Each mode has one procedure, and one set of phrases."""
+
+    ROLLING = "rolling"
+    FULL_RESTART = "full_restart"
+    ROLLBACK = "rollback"
+    REJECTION = "rejection"
+
+
+_RECOVERY_MODES = {TaskKind.ROLLING_BACK: Mode.ROLLBACK, TaskKind.REJECTING: Mode.REJECTION}
+
+
 class TaskStatus(StrEnum):
     """The status words of the CSS API. A new task is RUNNING at once."""
 
@@ -171,6 +183,10 @@ class Task:
     bytes_moved_at: datetime | None = None
     to_prepare: Preparation | None = None
     steps: tuple[StepRow, ...] = ()
+
+    @property
+    def mode(self) -> Mode:
+        return _RECOVERY_MODES.get(self.kind, Mode.FULL_RESTART if self.plan.downtime else Mode.ROLLING)
 
     @cached_property
     def total(self) -> tuple[str, ...]:

@@ -18,6 +18,7 @@ from shardlift.execution.context import ClusterContext, StepFailedError
 from shardlift.execution.executor import Event, Executor
 from shardlift.execution.kept_files import free_kept_files
 from shardlift.execution.load_balancer import ClusterLoadBalancer
+from shardlift.execution.procedures import create_procedure
 from shardlift.execution.task_end import TaskEnd
 from shardlift.execution.task_run import RelocatedError, TaskRun
 from shardlift.execution.undo_log import UndoLog
@@ -285,8 +286,8 @@ class Runner:
             task = await self._store.task(change.task_id)
             if task.may_go_on:
                 continue
-            left = await TaskEnd(TaskRun(await self._context(cluster, journal, engine, task), task)).end_spares()
-            if left:
+            run = TaskRun(await self._context(cluster, journal, engine, task), task)
+            if left := await TaskEnd(create_procedure(run)).end_spares():
                 return left
         return ()
 

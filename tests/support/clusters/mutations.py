@@ -10,14 +10,15 @@ from contextlib import AbstractContextManager, asynccontextmanager, contextmanag
 from typing import Any
 from unittest.mock import patch
 
-from shardlift.execution import executor
 from shardlift.execution.context import Outcome, StepContext, StepFailedError
 from shardlift.execution.executor import Executor
 from shardlift.execution.nodes import spare_nodes, stop_check
+from shardlift.execution.procedures.procedure import STEPS
+from shardlift.execution.procedures.rolling import Rolling
 from shardlift.execution.shards import evacuation
 from shardlift.execution.steps import cluster_rejoin, node_shutdown
 from shardlift.execution.undo_log import UndoLog
-from shardlift.model import EXCLUDE_ID, EXCLUDE_NAME, Node, NodePlan, StepStatus, SubStep
+from shardlift.model import EXCLUDE_ID, EXCLUDE_NAME, Node, StepStatus, SubStep
 from shardlift.planning.plan import batches
 from shardlift.planning.rules import lists, order
 from shardlift.store.journal import Journal
@@ -38,8 +39,7 @@ def without_rules(*names: str) -> Iterator[None]:
 @contextmanager
 def step(order: SubStep, instead: Callable[[StepContext], Awaitable[Outcome]]) -> Iterator[None]:
     """Replace a sub-step by another function."""
-    changed = {**executor.STEPS, order: instead}
-    with patch.object(executor, "STEPS", changed):
+    with patch.dict(STEPS, {order: instead}):
         yield
 
 
@@ -273,10 +273,10 @@ def canary_takes_shards() -> Iterator[None]:
 def abort_in_the_middle() -> Iterator[None]:
     """An abort may end the task while a node is down."""
 
-    async def may_end(_self: Executor, _plan: NodePlan, _order: int) -> bool:
+    async def may_end(_self: Rolling, _plans: object, _step: int) -> bool:
         return True
 
-    with patch.object(Executor, "_may_abort_before", may_end):
+    with patch.object(Rolling, "may_abort_before", may_end):
         yield
 
 

@@ -7,9 +7,9 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from shardlift.execution.context import Outcome, StepContext
-from shardlift.execution.downtime import after_failure
 from shardlift.execution.downtime.rollback import RollbackSteps
 from shardlift.execution.nodes import way_back
+from shardlift.execution.procedures import after_failure
 from shardlift.execution.rejection.steps import REJECTION_STEPS
 from shardlift.execution.undo_log import UndoLog
 from shardlift.model import EXCLUDE_NAME, SubStep

@@ -35,7 +35,7 @@ async def go_back(ctx: StepContext, failed: SubStep) -> WayBack | None:
 
     May run twice: each part first checks whether its work is done. It never stops a node that is in the cluster.
     """
-    if not SubStep.NODE_REPLACEMENT <= failed <= SubStep.CLUSTER_REJOIN or ctx.policy.operated or ctx.rejects:
+    if not SubStep.NODE_REPLACEMENT <= failed <= SubStep.CLUSTER_REJOIN or ctx.policy.operated:
         return None
     if ctx.plan.host is not None:
         return await _return_to_old_host(ctx, ctx.plan.host)

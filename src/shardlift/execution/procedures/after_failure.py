@@ -1,15 +1,14 @@
-"""What happens to all nodes after a failure in a downtime. They return by themselves only if that loses no write."""
+"""Recovery from a failure during a full-cluster restart. It is automatic only if no write can be lost."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 
 from shardlift.errors import DriverError, EngineError
 from shardlift.execution.context import StepContext
-from shardlift.execution.downtime.rollback import RAN
 from shardlift.execution.downtime.state import Downtime
+from shardlift.execution.procedures.procedure import Recovery
 from shardlift.hosts.at_once import on_each
 from shardlift.model import Node, SubStep, TaskKind
 from shardlift.text.printed import command
@@ -18,32 +17,18 @@ from shardlift.text.readable import some
 _RESTARTED = "all nodes run again as before; a retry begins anew"
 
 
-@dataclass(frozen=True, slots=True)
-class AfterFailure:
-    """`rolls_back`: all nodes are stopped, and their data is as it was kept. The caller stores the rollback."""
-
-    notes: tuple[str, ...] = ()
-    rolls_back: bool = False
-
-
-async def after_failure(downtime: Downtime, ctx: StepContext) -> AfterFailure:
-    """Bring the nodes back if that is safe. `ctx`: that of any node. May run twice."""
+async def recover_cluster(downtime: Downtime, ctx: StepContext, *, were_running: bool) -> Recovery:
+    """Bring the nodes back if that is safe. Safe to repeat. `were_running`: all nodes ran before the task."""
     task = downtime.task
-    if task.plan.keeps is not None and not downtime.changed:
-        await downtime.journal.give_up_kept()  # a retry keeps all anew
     if task.policy.operated or task.plan.automatic or downtime.begun(SubStep.NODE_SHUTDOWN) is None:
-        return AfterFailure()
-    # A rollback may have found nodes that were stopped half-upgraded, or half of them returned.
-    ran = not downtime.rolls_back or all(
-        downtime.rows[name, SubStep.SAFETY_CHECK].evidence.get(RAN) for name in task.total
-    )
-    if ran and not downtime.changed and not downtime.done(SubStep.PLUGIN_INSTALLATION):
-        return AfterFailure(await _start_again(downtime, ctx) or (_RESTARTED,))
+        return Recovery()
+    if were_running and not downtime.changed and not downtime.done(SubStep.PLUGIN_INSTALLATION):
+        return Recovery(await _start_again(downtime, ctx) or (_RESTARTED,))
     if task.kind is not TaskKind.UPGRADING:
-        return AfterFailure()
+        return Recovery()
     if await _is_unchanged(downtime, ctx) and not await _start_again(downtime, ctx):
         await downtime.journal.give_up_kept()
-        return AfterFailure((_RESTARTED,))
+        return Recovery((_RESTARTED,))
     return await _decide_rollback(downtime, ctx)
 
 
@@ -56,17 +41,17 @@ async def _is_unchanged(downtime: Downtime, ctx: StepContext) -> bool:
     return False
 
 
-async def _decide_rollback(downtime: Downtime, ctx: StepContext) -> AfterFailure:
+async def _decide_rollback(downtime: Downtime, ctx: StepContext) -> Recovery:
     if downtime.task.plan.keeps is None or not await downtime.journal.kept():
-        return AfterFailure(("no files are kept, so only a snapshot leads back to the old version",))
+        return Recovery(("no files are kept, so only a snapshot leads back to the old version",))
     try:
         why = await _why_not_back(downtime, ctx)
     except DriverError as error:
         why = error.message
     if why is None:
-        return AfterFailure(("the new version has accepted no write, so all nodes roll back",), rolls_back=True)
+        return Recovery(("the new version has accepted no write, so all nodes roll back",), rolls_back=True)
     rollback = command("shardlift task rollback {}", ctx.cluster.name)
-    return AfterFailure((f"the nodes do not roll back by themselves: {why}; `{rollback}` loses all since the stop",))
+    return Recovery((f"the nodes do not roll back by themselves: {why}; `{rollback}` loses all since the stop",))
 
 
 async def _why_not_back(downtime: Downtime, ctx: StepContext) -> str | None:
