@@ -12,7 +12,7 @@ from shardlift.cli.display.check import check_sheet
 from shardlift.execution.executor import Event
 from shardlift.model import EngineKind, InstanceType, Task, TaskStatus
 from shardlift.model.requests import MigrateRequest
-from shardlift.server.native.schemas import CheckAnswer
+from shardlift.server.native.schemas.checks import CheckAnswer
 from shardlift.simulator.build import sim_image
 from tests.flows.test_moves import assert_moved
 from tests.support.clusters.worlds import Lab, open_lab

@@ -17,7 +17,7 @@ from shardlift.planning.allocation.deciders import objections
 from shardlift.planning.allocation.state import build_state
 from shardlift.planning.plan.dry_run import forecast
 from shardlift.planning.plan.planner import draft_plan
-from shardlift.server.native.schemas import CheckAnswer, ForecastDocument, PlanDocument
+from shardlift.server.native.schemas.checks import CheckAnswer, ForecastDocument, PlanDocument
 from shardlift.simulator.backend import SimBackend
 from shardlift.simulator.build import build_world
 from shardlift.simulator.deciders import verdicts

@@ -13,7 +13,7 @@ from shardlift.cli.options.common import gates_of, windows_of
 from shardlift.errors import UsageError
 from shardlift.model import Gates, Observation, OnBreach, Policy, Window, next_opening, open_at
 from shardlift.planning.gates import gate_findings, gates_unknown
-from shardlift.server.native.schemas import GatesBody, PolicyBody
+from shardlift.server.native.schemas.requests import GatesBody, PolicyBody
 from shardlift.service.tasks.policies import policy_of
 from shardlift.store.codec import policy_from, policy_to_json
 from tests.support.clusters.observations import NAMES, member

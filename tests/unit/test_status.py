@@ -13,7 +13,7 @@ from shardlift.cli.connection.session import Home
 from shardlift.cli.display.status import print_cluster
 from shardlift.cli.display.task import print_task
 from shardlift.model import Gates, Leaving, Policy, SubStep, TaskKind, TaskStatus, Wait, WaitKind
-from shardlift.server.native.schemas import SummaryDocument
+from shardlift.server.native.schemas.summaries import SummaryDocument
 from shardlift.server.native.status import NodeLineDocument
 from shardlift.summary.brief import brief
 from shardlift.summary.data import AuditRecord

@@ -10,7 +10,7 @@ from shardlift.cli.display.output import stdout
 from shardlift.cli.display.summary import add_summary
 from shardlift.model import Policy, StepStatus, SubStep, TaskStatus, Wait, WaitKind
 from shardlift.server.metrics import task_state
-from shardlift.server.native.schemas import SummaryDocument
+from shardlift.server.native.schemas.summaries import SummaryDocument
 from shardlift.server.web.views.buttons import button_of
 from shardlift.server.web.views.markup import drawn
 from shardlift.summary.brief import brief

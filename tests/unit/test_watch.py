@@ -25,7 +25,7 @@ from shardlift.cli.display.screen import Screen
 from shardlift.cli.display.task_log import TaskLog
 from shardlift.cli.display.task_view import QUESTION, TaskView, after_verdict, verdict
 from shardlift.model import Health, HealthSeen, StepStatus, SubStep, Task, TaskStatus, Wait, WaitKind
-from shardlift.server.native.schemas import LiveDocument, SummaryDocument
+from shardlift.server.native.schemas.summaries import LiveDocument, SummaryDocument
 from shardlift.summary.live import live
 from shardlift.summary.of_task import task_summary
 from shardlift.summary.standing import Standing

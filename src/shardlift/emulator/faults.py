@@ -18,7 +18,7 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import NATIVE_ERRORS, body_of
 from shardlift.server.names import is_name
 from shardlift.server.native.access import SignedIn, located
-from shardlift.server.native.schemas import iso_time
+from shardlift.server.native.schemas.base import iso_time
 from shardlift.service.service import Service
 
 router = APIRouter(prefix="/api/v1/faults", tags=["native"])

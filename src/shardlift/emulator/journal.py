@@ -20,7 +20,7 @@ from shardlift.emulator.calls import call_of
 from shardlift.emulator.identity import CALL, TOKENS
 from shardlift.server.auth.callers import read_body
 from shardlift.server.errors import ApiError
-from shardlift.server.native.schemas import iso_time
+from shardlift.server.native.schemas.base import iso_time
 
 _REQUESTS_MAX = 10_000
 _BODY_MAX_BYTES = 16 * 1024

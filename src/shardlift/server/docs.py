@@ -17,7 +17,7 @@ from swagger_ui_bundle import swagger_ui_path
 
 from shardlift.access.rights import Right, serves
 from shardlift.server.css.schemas import ErrorBody
-from shardlift.server.native.schemas import NativeErrorBody
+from shardlift.server.native.schemas.checks import NativeErrorBody
 
 _ASSETS = "/docs/assets"
 _TYPES = {

@@ -27,7 +27,7 @@ from shardlift.model import (
     TaskStatus,
     Version,
 )
-from shardlift.server.native.schemas import TaskDocument
+from shardlift.server.native.schemas.tasks import TaskDocument
 
 START = datetime(2023, 1, 5, 2, 23, 39, 400_000, tzinfo=UTC)
 

@@ -19,7 +19,8 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster, SignedIn, one_project
 from shardlift.server.native.operations import OperationDocument
-from shardlift.server.native.schemas import Document, ImageRef, TrafficHookDocument
+from shardlift.server.native.schemas.base import Document, ImageRef
+from shardlift.server.native.schemas.clusters import TrafficHookDocument
 from shardlift.service.service import Service
 
 router = APIRouter(prefix="/api/v1/clusters", tags=["native"])

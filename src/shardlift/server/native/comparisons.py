@@ -20,7 +20,8 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster
 from shardlift.server.native.operations import OperationDocument
-from shardlift.server.native.schemas import Document, ImageRef, SummaryDocument, Text
+from shardlift.server.native.schemas.base import Document, ImageRef, Text
+from shardlift.server.native.schemas.summaries import SummaryDocument
 from shardlift.service.operations import operation_of
 from shardlift.service.tasks.comparisons import CompareRequest, Comparisons
 from shardlift.summary.of_comparison import comparison_summary, places

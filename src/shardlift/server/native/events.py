@@ -23,7 +23,8 @@ from shardlift.errors import NotFoundError, UsageError
 from shardlift.model import Task, TaskStatus
 from shardlift.server.auth.callers import Caller, Located
 from shardlift.server.native.access import OfCluster, OfTask, SignedIn
-from shardlift.server.native.schemas import ClusterDocument, StepDocument, TaskHead
+from shardlift.server.native.schemas.clusters import ClusterDocument
+from shardlift.server.native.schemas.tasks import StepDocument, TaskHead
 from shardlift.server.waiting import waiting_of
 from shardlift.watching.database_changes import SignedOutError
 

@@ -19,7 +19,9 @@ from shardlift.releases.plain import host_release
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster, SignedIn, one_project
-from shardlift.server.native.schemas import CheckAnswer, ClusterDocument, Document, ImageRef
+from shardlift.server.native.schemas.base import Document, ImageRef
+from shardlift.server.native.schemas.checks import CheckAnswer
+from shardlift.server.native.schemas.clusters import ClusterDocument
 from shardlift.server.native.summaries import with_verdict
 from shardlift.service.clusters.discovered import with_hosts
 from shardlift.service.clusters.existing import ExistingReport, check_existing, restart_under_way

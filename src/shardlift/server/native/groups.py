@@ -16,16 +16,11 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.names import is_name
 from shardlift.server.native.access import SignedIn, located
-from shardlift.server.native.schemas import (
-    Document,
-    FindingDocument,
-    HopReportDocument,
-    StateName,
-    SummaryDocument,
-    Text,
-    UpgradePathDocument,
-    UpgradeResponse,
-)
+from shardlift.server.native.schemas.base import Document, Text
+from shardlift.server.native.schemas.checks import FindingDocument, HopReportDocument
+from shardlift.server.native.schemas.requests import UpgradeResponse
+from shardlift.server.native.schemas.summaries import StateName, SummaryDocument
+from shardlift.server.native.schemas.tasks import UpgradePathDocument
 from shardlift.server.native.tasks import upgrade_request_of
 from shardlift.server.native.upgrade_paths import UpgradePathBody, path_document
 from shardlift.service.tasks.groups import Groups

@@ -15,7 +15,7 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import SignedIn
 from shardlift.server.native.operations import OperationDocument
-from shardlift.server.native.schemas import ImageDocument
+from shardlift.server.native.schemas.base import ImageDocument
 from shardlift.service.home.images import ImageFiles
 from shardlift.service.service import Service
 

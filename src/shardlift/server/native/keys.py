@@ -19,7 +19,7 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import Limit, SignedIn, Start, one_project
 from shardlift.server.native.projects import CredentialsDocument, shown_once
-from shardlift.server.native.schemas import Document
+from shardlift.server.native.schemas.base import Document
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 

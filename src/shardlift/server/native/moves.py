@@ -17,7 +17,9 @@ from shardlift.server.css.schemas import Truth
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster
 from shardlift.server.native.policies import with_policy
-from shardlift.server.native.schemas import CheckAnswer, PolicyBody, TaskDocument
+from shardlift.server.native.schemas.checks import CheckAnswer
+from shardlift.server.native.schemas.requests import PolicyBody
+from shardlift.server.native.schemas.tasks import TaskDocument
 from shardlift.server.native.summaries import refused_as_checked, with_verdict
 from shardlift.service.service import Service
 from shardlift.summary import summaries

@@ -14,7 +14,9 @@ from shardlift.model.cluster import present_name
 from shardlift.server.docs import body_of
 from shardlift.server.names import is_name
 from shardlift.server.native.access import Limit, OfTask, Start, ToCheck
-from shardlift.server.native.schemas import PlanDocument, TaskNodeDocument, TaskNodePage, UpgradeBody, UpgradeResponse
+from shardlift.server.native.schemas.checks import PlanDocument
+from shardlift.server.native.schemas.requests import UpgradeBody, UpgradeResponse
+from shardlift.server.native.schemas.tasks import TaskNodeDocument, TaskNodePage
 from shardlift.server.native.tasks import upgrade_request
 from shardlift.service.service import Service
 

@@ -11,7 +11,7 @@ from shardlift.access.rights import serves
 from shardlift.errors import ShardliftError
 from shardlift.server.names import Whole
 from shardlift.server.native.access import SignedIn
-from shardlift.server.native.schemas import Document, Moment
+from shardlift.server.native.schemas.base import Document, Moment
 from shardlift.server.waiting import unless_gone, waiting_of
 from shardlift.service.operations import Operations
 

@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from shardlift.model.requests import MigrateRequest, ReplaceRequest, RestartRequest, UpgradeRequest
 from shardlift.server.auth.callers import Located
-from shardlift.server.native.schemas import PolicyBody
+from shardlift.server.native.schemas.requests import PolicyBody
 from shardlift.service.rights import permit_values
 
 Asked = TypeVar("Asked", UpgradeRequest, MigrateRequest, ReplaceRequest, RestartRequest)

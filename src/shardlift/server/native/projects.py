@@ -14,7 +14,7 @@ from shardlift.server.auth.callers import Caller
 from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import SignedIn
-from shardlift.server.native.schemas import Document
+from shardlift.server.native.schemas.base import Document
 from shardlift.service.home.profile import keep_profile
 from shardlift.service.service import Service
 

@@ -11,7 +11,8 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster
 from shardlift.server.native.operations import OperationDocument
-from shardlift.server.native.schemas import Document, FindingDocument, ImageRef
+from shardlift.server.native.schemas.base import Document, ImageRef
+from shardlift.server.native.schemas.checks import FindingDocument
 from shardlift.service.tasks.reindexing import IndexRebuilder
 
 router = APIRouter(prefix="/api/v1/clusters/{cluster}/reindex", tags=["native"])

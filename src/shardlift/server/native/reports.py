@@ -9,7 +9,7 @@ from pydantic import Field
 
 from shardlift.access.rights import Right, serves
 from shardlift.server.native.access import OfTask, SignedIn
-from shardlift.server.native.schemas import Document, Moment
+from shardlift.server.native.schemas.base import Document, Moment
 
 router = APIRouter(prefix="/api/v1", tags=["native"])
 

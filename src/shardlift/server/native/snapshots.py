@@ -14,7 +14,8 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.css.schemas import CreateSnapshotBody, Truth
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster
-from shardlift.server.native.schemas import Document, Moment, SnapshotDocument
+from shardlift.server.native.schemas.base import Document, Moment
+from shardlift.server.native.schemas.clusters import SnapshotDocument
 from shardlift.work.restores import Restores, renaming_of
 from shardlift.work.snapshots import Snapshots
 

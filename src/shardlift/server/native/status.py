@@ -12,7 +12,8 @@ from pydantic import Field
 from shardlift.access.rights import Right, may, serves
 from shardlift.server.auth.callers import Caller
 from shardlift.server.native.access import OfCluster, OfTask, SignedIn, ref_of
-from shardlift.server.native.schemas import Document, FactDocument, NowDocument, StateName, SummaryDocument, Text
+from shardlift.server.native.schemas.base import Document, Text
+from shardlift.server.native.schemas.summaries import FactDocument, NowDocument, StateName, SummaryDocument
 from shardlift.server.native.summaries import now_of
 from shardlift.summary import standings, summaries
 from shardlift.summary.of_all import counted, headline, needs_nothing

@@ -10,13 +10,8 @@ from shardlift.access.rights import Right, may
 from shardlift.errors import RefusedError
 from shardlift.model.requests import Move, UpgradeRequest
 from shardlift.server.auth.callers import Located
-from shardlift.server.native.schemas import (
-    CheckAnswer,
-    LiveDocument,
-    NowDocument,
-    SummaryDocument,
-    UpgradePathReportDocument,
-)
+from shardlift.server.native.schemas.checks import CheckAnswer, UpgradePathReportDocument
+from shardlift.server.native.schemas.summaries import LiveDocument, NowDocument, SummaryDocument
 from shardlift.service.service import Service
 from shardlift.summary import of_check, summaries
 from shardlift.summary.brief import brief

@@ -15,7 +15,9 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.css.schemas import Truth
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfCluster, ToCheck
-from shardlift.server.native.schemas import UpgradeBody, UpgradePathDocument, UpgradePathReportDocument, UpgradeResponse
+from shardlift.server.native.schemas.checks import UpgradePathReportDocument
+from shardlift.server.native.schemas.requests import UpgradeBody, UpgradeResponse
+from shardlift.server.native.schemas.tasks import UpgradePathDocument
 from shardlift.server.native.summaries import live_of, summary_of_cluster, with_verdict
 from shardlift.server.native.tasks import upgrade_request_of
 from shardlift.service.service import Service

@@ -11,7 +11,9 @@ from shardlift.server.bodies import native_parsed
 from shardlift.server.css.schemas import Truth
 from shardlift.server.docs import body_of
 from shardlift.server.native.access import OfTask, SignedIn
-from shardlift.server.native.schemas import Document, KeptDocument, TaskDocument, Text
+from shardlift.server.native.schemas.base import Document, Text
+from shardlift.server.native.schemas.clusters import KeptDocument
+from shardlift.server.native.schemas.tasks import TaskDocument
 from shardlift.service.tasks.way_back import WayBack
 from shardlift.summary.kept_files import losses
 

@@ -1,0 +1,77 @@
+"""Types that all request and response models of the native API share."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, date, datetime
+from typing import Annotated, Literal, Self
+
+from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, PlainSerializer
+
+from shardlift.model import (
+    Image,
+)
+from shardlift.model.values import WrongValueError, short
+from shardlift.model.values.releases import release
+from shardlift.releases.dates import released
+from shardlift.server.css.schemas import IMAGE_REF
+from shardlift.server.names import upgrade_type_named
+
+
+def iso_time(at: datetime | None) -> str | None:
+    """ISO 8601 in UTC, to the millisecond: `2023-01-05T02:23:39.120Z`."""
+    return at.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z") if at else None
+
+
+Moment = Annotated[datetime, PlainSerializer(iso_time, return_type=str)]
+
+
+class Document(BaseModel):
+    """JSON that pydantic makes from our frozen data: each field is the attribute of the same name, or of its alias."""
+
+    model_config = ConfigDict(from_attributes=True, json_schema_serialization_defaults_required=True, defer_build=True)
+
+
+def _read_release(value: object) -> object:
+    """Leave what can be the name of an image to the catalogue, which prefers such a name to a release."""
+    if not isinstance(value, str):
+        return value
+    for text in (short(value), release(value)):
+        if re.fullmatch(IMAGE_REF, text):
+            return text
+    raise WrongValueError(f"{short(value)!r} is not a release", "write it as 3.4, opensearch:3.4.0 or latest")
+
+
+# An image as people name it: `OpenSearch 3.4.0`, a display name or an id.
+ImageRef = Annotated[str, BeforeValidator(_read_release), Field(pattern=IMAGE_REF)]
+# Text of what is no text in our data, such as a version. A count of what our data lists.
+UpgradeType = Annotated[Literal["same", "cross", "cross-engine", "crossEngine"], BeforeValidator(upgrade_type_named)]
+Text = Annotated[str, BeforeValidator(str)]
+Count = Annotated[int, BeforeValidator(len)]
+
+
+class ImageDocument(Document):
+    """An engine image."""
+
+    image_id: str = Field(validation_alias="id", description="Its id")
+    reference: str = Field(description="Its short name", examples=["opensearch:2.19.4"])
+    name: str = Field(validation_alias="display_name", description="`{version}_{release}_{MMDD}`")
+    description: str = Field(description="What it holds")
+    engine: str = Field(description="elasticsearch or opensearch")
+    version: Text = Field(description="Engine version")
+    java: str = Field(description="Java releases that it runs on", examples=["11-21"])
+    size_bytes: int = Field(description="Size of the archive")
+    priority: int = Field(description="The higher, the more recommended")
+    released: date | None = Field(default=None, description="When the vendor built this release; null if unknown")
+
+    @classmethod
+    def of(cls, image: Image) -> Self:
+        made = cls.model_validate(image)
+        made.released = released(image.engine, image.version)
+        made.java = f"{image.java_min}-{image.java_max}"
+        return made
+
+
+class ImagePage(BaseModel):
+    total: int = Field(description="How many there are")
+    images: list[ImageDocument] = Field(description="The images, by priority")

@@ -1,0 +1,148 @@
+"""Response models for clusters, nodes and snapshots."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Literal, Self
+
+from pydantic import AliasPath, BaseModel, Field
+
+from shardlift.model import (
+    Cluster,
+    Node,
+)
+from shardlift.model.requests import NodeState
+from shardlift.server.native.schemas.base import Document, Moment, Text
+from shardlift.server.native.schemas.summaries import NowDocument, SummaryDocument
+
+
+class NodeDocument(Document):
+    """A node, and its state if the call asks for it."""
+
+    id: str = Field(description="Node id; stays through an upgrade")
+    name: str = Field(description="Node name; stays through an upgrade")
+    url: str = Field(description="Base URL of its REST API")
+    zone: str = Field(description="Zone")
+    roles: list[str] = Field(description="The engine's role words; empty for the engine's default")
+    type: str = Field(validation_alias="instance_type", description="ess, ess-cold, ess-client or ess-master")
+    image_id: str = Field(description="Image that it should run")
+    version: str | None = Field(
+        default=None, description="Version that the node itself reports; null when it does not answer"
+    )
+    pid: int | None = Field(default=None, description="Its process; null when it does not run")
+    answers: bool | None = Field(default=None, description="Whether its REST API answers; null in lists")
+
+    @classmethod
+    def of(cls, node: Node, states: Mapping[str, NodeState] | None) -> Self:
+        """Return the node with its state, if that is known."""
+        made, state = cls.model_validate(node), (states or {}).get(node.name)
+        if state is not None:
+            made.version, made.pid, made.answers = state.version, state.pid, state.answers
+        return made
+
+
+class TrafficHookDocument(Document):
+    """A traffic hook, without its secrets."""
+
+    kind: Literal["command", "http", "haproxy"] = Field(description="What is called")
+    command: list[str] | None = Field(default=None, description="Program and arguments, for command")
+    url: str | None = Field(default=None, description="Method, scheme, host and port, for http")
+    headers: list[str] | None = Field(default=None, description="Names of headers, for http")
+    socket: str | None = Field(default=None, description="Runtime socket, for haproxy")
+    backends: list[str] | None = Field(default=None, description="Backends, for haproxy")
+    types: list[str] = Field(description="Types of nodes that clients are led to")
+    timeout_s: float = Field(description="Bound of one call, seconds")
+    in_flight_timeout_s: float = Field(description="Bound of the wait until nothing is in flight, seconds")
+    leftovers: Literal["fail", "go-on"] = Field(description="What the task does if requests are still in flight")
+
+
+class KeptDocument(Document):
+    """What the hosts keep after an upgrade with a downtime, until a rollback or `finalize`."""
+
+    task_id: str = Field(description="That upgrade")
+    image_id: str = Field(description="Image that a rollback returns to")
+    release: str = Field(description="The same as engine:version")
+    since: Moment = Field(description="ISO 8601, UTC; a rollback loses all writes after this")
+    size_bytes: int = Field(description="Kept data of all nodes; it needs space only as the engine merges its segments")
+
+
+class ClusterDocument(Document):
+    """A cluster."""
+
+    cluster_id: str = Field(validation_alias="id", description="Cluster id")
+    project_id: str = Field(description="Project that it belongs to")
+    name: str = Field(description="Cluster name")
+    status: str = Field(description="200 available, 100 being created, 303 unavailable")
+    engine: str = Field(description="elasticsearch or opensearch")
+    version: Text = Field(description="Engine version that the cluster should run")
+    image_id: str = Field(description="Image that it should run")
+    driver: str = Field(description="Where its nodes live")
+    strategy: str = Field(description="The strategy for requests without one")
+    busy_with: str | None = Field(description="Kind of the running task; null when idle")
+    failed_reason: str | None = Field(description="Why it is not available")
+    kept: KeptDocument | None = Field(default=None, description="Files for a rollback; null if none is possible")
+    traffic_hook: TrafficHookDocument | None = Field(
+        description="How clients are led away from a node; null for not at all"
+    )
+    created_at: Moment = Field(description="ISO 8601, UTC")
+    updated_at: Moment = Field(description="ISO 8601, UTC")
+    nodes: list[NodeDocument] = Field(description="Its nodes")
+    spares: list[NodeDocument] | None = Field(
+        default=None,
+        description="Spare nodes and temporary masters; null in lists",
+    )
+    now: NowDocument | None = Field(default=None, description="How it stands, in one line; null without `states`")
+    summary: SummaryDocument | None = Field(
+        default=None, description="How it stands; null in lists and without `states`"
+    )
+    hops_needed: int | None = Field(
+        default=None, description="How many upgrades lead to the image `to`; null without it"
+    )
+
+    @classmethod
+    def of(
+        cls, cluster: Cluster, states: Mapping[str, NodeState] | None = None, spares: Sequence[Node] | None = None
+    ) -> Self:
+        """Return the cluster. Without `states`, each node's version, process and answer are null; so is `spares`."""
+        made = cls.model_validate(cluster)
+        made.nodes = [NodeDocument.of(node, states) for node in cluster.nodes]
+        made.spares = None if spares is None else [NodeDocument.of(node, states) for node in spares]
+        return made
+
+
+class ClusterPage(BaseModel):
+    total: int = Field(description="How many there are in all")
+    clusters: list[ClusterDocument] = Field(description="Those of this page")
+
+
+class SnapshotDocument(Document):
+    """One snapshot."""
+
+    snapshot_id: str = Field(validation_alias="id", description="Snapshot id, the same as in the CSS API")
+    name: str = Field(
+        validation_alias=AliasPath("seen", "name"), description="Its name, also in the engine's repository `shardlift`"
+    )
+    state: str = Field(
+        validation_alias=AliasPath("seen", "state"),
+        description="IN_PROGRESS, SUCCESS, PARTIAL (shards are missing) or FAILED",
+    )
+    description: str = Field(description="What its request said about it")
+    automatic: bool = Field(description="Whether a policy took it")
+    skipped: list[str] = Field(
+        default=[],
+        exclude_if=lambda names: not names,
+        description="Only in the response that starts it: objects that Shardlift could not save for a later restore",
+    )
+    unsafe: bool = Field(
+        validation_alias=AliasPath("seen", "unsafe"),
+        description="Whether it may contain files from a rolled-back upgrade, and so does not count as a backup",
+    )
+    indices: list[str] = Field(validation_alias=AliasPath("seen", "indices"), description="Names of the indices in it")
+    shards: int = Field(validation_alias=AliasPath("seen", "shards"), description="How many shards it should have")
+    failed_shards: int = Field(
+        validation_alias=AliasPath("seen", "failed_shards"), description="How many of them it lacks"
+    )
+    started_at: Moment | None = Field(validation_alias=AliasPath("seen", "started_at"), description="ISO 8601, UTC")
+    ended_at: Moment | None = Field(
+        validation_alias=AliasPath("seen", "ended_at"), description="ISO 8601, UTC; null while it runs"
+    )

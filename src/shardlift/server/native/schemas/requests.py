@@ -1,0 +1,151 @@
+"""Request bodies for upgrades and task policies."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import Annotated, Literal, Self, TypeVar
+
+from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, model_validator
+
+from shardlift.model import (
+    Policy,
+    Strategy,
+)
+from shardlift.model.values.gates import gate_name
+from shardlift.server.css.schemas import Truth
+from shardlift.server.native.schemas.base import ImageRef, UpgradeType
+from shardlift.server.native.unknown_fields import reject_misplaced
+from shardlift.service.tasks.policies import policy_of
+
+
+def _read_gates(value: object) -> object:
+    """Read limits with their units, such as `85%`, and refuse impossible ones. Raises UsageError."""
+    if not isinstance(value, dict) or not value:
+        return value
+    gates = policy_of(False, value, ()).gates
+    return {name: getattr(gates, name) for name in map(gate_name, value)}
+
+
+class GatesBody(BaseModel):
+    """Limits that every node must keep before Shardlift begins the next one. A missing limit does not count."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    search_latency_ms: float | None = Field(default=None, ge=0, description="Mean time of a query of one shard")
+    write_latency_ms: float | None = Field(default=None, ge=0, description="Mean time of an indexing operation")
+    rejections: int | None = Field(
+        default=None, ge=0, description="Requests that a node has refused between two readings"
+    )
+    heap_percent: float | None = Field(default=None, ge=0, le=100, description="Heap used")
+    disk_percent: float | None = Field(default=None, ge=0, le=100, description="Disk used")
+    on_breach: Literal["wait", "pause", "fail"] = Field(
+        default="wait", description="What a closed gate does: wait (and pause after `wait_timeout_s`), pause, or fail"
+    )
+    wait_timeout_s: float = Field(default=600, ge=0, description="How long `wait` waits before it pauses the task")
+
+
+CheckedGates = Annotated[GatesBody, BeforeValidator(_read_gates)]
+
+
+def given_gates(body: GatesBody | None) -> dict[str, object]:
+    """Return only the given fields: an empty object removes all gates, and one without limits is an error."""
+    given = {} if body is None else body.model_dump(exclude_unset=True, exclude_none=True)
+    # The body has read these limits. Without its sign, 0.5% would now look like a mistake for 50.
+    return {name: f"{limit}%" if name.endswith("_percent") else limit for name, limit in given.items()}
+
+
+class PolicyBody(BaseModel):
+    """How a task goes from node to node."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    canary: Truth | None = Field(
+        default=None,
+        description="The first node comes back without shards and waits for approval; by default only on adopted "
+        "clusters",
+    )
+    gates: CheckedGates | None = Field(default=None, description="What must hold before each node; null for no gates")
+    windows: list[str] = Field(
+        default=[],
+        max_length=50,
+        description="When Shardlift may begin nodes, such as `mon-fri 01:00-05:00 Europe/Berlin`; none for always",
+    )
+    by_hand: Truth = Field(default=False, description="A person works on the hosts, and Shardlift does the rest")
+    host_command: tuple[str, ...] = Field(
+        default=(),
+        max_length=50,
+        description="Program and arguments that work on the hosts instead; only for the owner of the home",
+    )
+    downtime: Truth = Field(
+        default=False, description="All nodes stop together, without a canary; only for an upgrade or a restart"
+    )
+
+    @cached_property
+    def limits(self) -> Policy:
+        """The parsed gates and windows. Parsing is slow, and a group uses them for each cluster. Raises UsageError."""
+        return policy_of(False, given_gates(self.gates), self.windows)
+
+
+class PolicyChangeBody(BaseModel):
+    """A change of a task's policy. Missing and null fields stay as they are."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    canary: Truth | None = Field(
+        default=None, description="false approves the canary in advance; true is only possible at the start"
+    )
+    gates: CheckedGates | None = Field(default=None, description="Replaces all gates; `{}` removes them")
+    windows: list[str] | None = Field(
+        default=None, max_length=50, description="Replaces all windows; `[]` removes them"
+    )
+
+
+class UpgradeResponse(BaseModel):
+    """The part that all responses to an `UpgradeBody` share."""
+
+    ignored_fields: list[str] = Field(
+        default=[],
+        exclude_if=lambda names: not names,
+        description="Unknown fields of the request, which had no effect. Absent if there are none",
+    )
+
+
+Response = TypeVar("Response", bound=UpgradeResponse)
+
+
+class UpgradeBody(BaseModel):
+    """An upgrade, or its check. Unknown fields are ignored, except a misplaced or misspelled safeguard or target."""
+
+    model_config = ConfigDict(extra="allow")
+
+    image: ImageRef = Field(description="Image to go to: `opensearch:3.4.0` or an image id")
+    strategy: Strategy | None = Field(default=None, description="The strategy; that of the cluster by default")
+    upgrade_type: UpgradeType | None = Field(default=None, description="Refuse an image that is another kind of hop")
+    backup_check: Truth = Field(default=False, description="Refuse unless every index is in a successful snapshot")
+    load_check: Truth = Field(default=False, description="Refuse while the nodes are under load")
+    snapshot: Truth = Field(default=False, description="Take a snapshot first; only `route` and `groups` begin this")
+    batch_size: int = Field(
+        default=1, ge=1, le=1000, strict=True, description="Nodes that Shardlift upgrades at the same time"
+    )
+    policy: PolicyBody = Field(default_factory=PolicyBody, description="Canary, gates and maintenance windows")
+    rehearse: Truth | None = Field(
+        default=None,
+        description="First start a copy of each node on its host, with the image. By default, only an upgrade does",
+    )
+
+    @model_validator(mode="after")
+    def _reject_misplaced(self) -> Self:
+        if self.model_extra:
+            reject_misplaced(self.model_extra, self.model_dump(include={*type(self).model_fields}, exclude_unset=True))
+        return self
+
+    def annotate(self, response: Response) -> Response:
+        """Return the response, with the names of the fields that were ignored."""
+        response.ignored_fields = sorted(self.model_extra or ())
+        return response
+
+
+class CheckBody(UpgradeBody):
+    """The check of an upgrade. Unknown fields are handled as for an upgrade."""
+
+    image: ImageRef = Field(default="", description="Image to go to; by default the newest that one hop reaches")

@@ -1,0 +1,316 @@
+"""Response models for tasks, their sub-steps, and running upgrade paths."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from datetime import datetime
+from typing import Annotated, Any, Literal, Self
+
+from pydantic import AliasPath, BaseModel, BeforeValidator, Field
+
+from shardlift.model import (
+    Gates,
+    Image,
+    StepRow,
+    StepStatus,
+    Task,
+    TaskKind,
+    UpgradePath,
+    UpgradePathStatus,
+    WaitAction,
+    WaitKind,
+)
+from shardlift.planning.estimates.eta import eta
+from shardlift.releases.plain import plain_release
+from shardlift.server.native.schemas.base import Count, Document, Moment, Text
+from shardlift.server.native.schemas.checks import FindingDocument, _node_names
+from shardlift.server.native.schemas.summaries import _PHASES, LiveDocument, SummaryDocument
+from shardlift.summary.phase import away_nodes, phase_of
+
+
+def _gates(gates: Gates | None) -> dict[str, object] | None:
+    if gates is None:
+        return None
+    return {**gates.limits, "on_breach": str(gates.on_breach), "wait_timeout_s": gates.wait_timeout_s}
+
+
+def _node_status(rows: Sequence[StepRow]) -> StepStatus:
+    """WAITING until its first sub-step begins, RUNNING until its last one ends, FAILED where one has failed."""
+    found = {row.status for row in rows}
+    if StepStatus.FAILED in found:
+        return StepStatus.FAILED
+    if found == {StepStatus.SUCCESS}:
+        return StepStatus.SUCCESS
+    return StepStatus.RUNNING if any(row.begin for row in rows) else StepStatus.WAITING
+
+
+class ActionDocument(Document):
+    """A request or a command of a runbook."""
+
+    node: str = Field(description="The node whose turn it is; empty before the first and after the last one")
+    where: str = Field(description="`cluster` for a request to its REST API, `you`, a host, or the load balancer")
+    command: str = Field(description="What to send or run")
+    until: str = Field(description="What must be true before the next action; may be empty")
+    in_words: bool = Field(description="`command` describes the work, and is nothing to copy")
+
+
+class ActivityDocument(Document):
+    """One piece of work on the host of a node."""
+
+    node: str = Field(description="Node name")
+    what: str = Field(description="What its host does", examples=["gets opensearch:3.4.0"])
+    took_s: float = Field(description="Seconds so far, or in all")
+    ended: bool = Field(description="Whether it has ended, well or not")
+
+
+class ActivityList(Document):
+    activities: list[ActivityDocument] = Field(description="In the order in which they began")
+
+
+class PolicyDocument(Document):
+    """How a task goes from node to node."""
+
+    canary: bool = Field(description="Whether its first node waits for approval")
+    gates: Annotated[dict[str, int | float | str] | None, BeforeValidator(_gates)] = Field(
+        description="Limits by name, `on_breach` and `wait_timeout_s`; null for none"
+    )
+    windows: list[Text] = Field(description="When Shardlift may begin nodes; none for always")
+    by_hand: bool = Field(description="Whether an operator works on the hosts")
+    host_command: list[str] = Field(description="Program and arguments that work on the hosts; none for no program")
+    script: str = Field(default="", description="What each host runs while its node is away; empty for nothing")
+    reboot: bool = Field(default=False, description="Whether each host reboots while its node is away")
+    downtime: bool = Field(default=False, description="Whether all nodes stop together")
+
+
+class StepDocument(Document):
+    """One sub-step of one node."""
+
+    node: str = Field(description="Node name")
+    order: int = Field(description="0 to 12")
+    name: str = Field(description="Name of the sub-step")
+    status: Literal["WAITING", "RUNNING", "SUCCESS", "FAILED"] = Field(description="State of the sub-step")
+    begin: Moment | None = Field(description="ISO 8601, UTC; null before it begins")
+    end: Moment | None = Field(description="ISO 8601, UTC; null before it ends")
+    desc: str = Field(description="What it does, or did")
+    attempts: int = Field(description="How often it has begun")
+    evidence: dict[str, Any] = Field(description="Evidence: findings, the last lines of the engine's log")
+    progress: dict[str, Any] = Field(
+        description="While it runs: what it waits for (waiting_for, kind), shards_left, bytes_left, "
+        "recovery_limit_bytes_per_s, lease_wait_s"
+    )
+    revision: int = Field(description="Revision of its task at which it last changed")
+
+
+class WaitDocument(Document):
+    """Why a task or an upgrade path waits, and what a person can do about it."""
+
+    kind: str = Field(description=f"One of {', '.join(WaitKind)}")
+    reason: str = Field(description='What it waits for; continues the sentence "It waits for ..."')
+    until: Moment | None = Field(
+        description="ISO 8601, UTC; when it ends by itself, or Shardlift tries again; null if unknown"
+    )
+    evidence: dict[str, Any] = Field(description="What Shardlift saw, and the names that the actions need")
+    actions: list[str] = Field(description=f"What an operator can do to end the wait: {', '.join(WaitAction)}")
+
+
+class TaskHead(Document):
+    """A task without what grows with its nodes."""
+
+    task_id: str = Field(validation_alias="id", description="Task id")
+    cluster_id: str = Field(description="Cluster that it acts on")
+    kind: str = Field(description=f"One of {', '.join(TaskKind)}")
+    undoes: str | None = Field(
+        default=None,
+        validation_alias=AliasPath("plan", "undoes"),
+        description="The upgrade that this rollback or rejection undoes; null for other kinds",
+    )
+    automatic: bool = Field(
+        default=False,
+        validation_alias=AliasPath("plan", "automatic"),
+        description="Whether Shardlift has begun this rollback by itself, because it loses no write",
+    )
+    status: Literal["RUNNING", "SUCCESS", "FAILED", "PARTIAL_FAILED"] = Field(description="Task status")
+    aborting: bool = Field(description="Whether an operator has aborted it")
+    image_id: str = Field(description="Image to go to")
+    strategy: str = Field(description="The strategy")
+    created_at: Moment = Field(description="ISO 8601, UTC")
+    ended_at: Moment | None = Field(description="ISO 8601, UTC; null while it runs")
+    execute_times: int = Field(description="1, and one more for each retry")
+    revision: int = Field(description="Grows with each change; what `after_revision` takes")
+    nodes_total: Count = Field(validation_alias="total", description="How many nodes it is about")
+    nodes_completed: Count = Field(validation_alias="completed", description="How many of them are done")
+    current_nodes: list[str] = Field(
+        validation_alias="current", description="Nodes being worked on, or where it failed"
+    )
+    phase: str = Field(default="", description=_PHASES)
+    away_nodes: dict[str, str] = Field(
+        default={},
+        description="Nodes that it has not brought back yet: repair (down before the task), "
+        "due (may still run), stopped or joining",
+    )
+    bytes_moved: int = Field(description="Shard data sent between nodes so far")
+    eta_s: int | None = Field(default=None, description="ETA: seconds of work left, by the speed so far; null at first")
+    eta_low_s: int | None = Field(default=None, description="Lower end of the range that holds four times out of five")
+    eta_high_s: int | None = Field(default=None, description="Upper end of that range")
+    waits: WaitDocument | None = Field(description="What it waits for; null for nothing")
+    blocked_by: str | None = Field(description="`waits` as a text, with the commands for its actions")
+    paused: bool = Field(description="Whether it pauses before the next node")
+    at_rest: bool = Field(description="Whether it is idle between two nodes")
+    approved: bool = Field(description="Whether its canary may take shards")
+    warnings: list[Text] = Field(default=[], description="Nodes that lost their data, and risks for a recovery")
+    findings: list[FindingDocument] = Field(
+        default=[], validation_alias=AliasPath("plan", "findings"), description="The warnings of its initial check"
+    )
+    rejected: bool = Field(description="Whether an operator has rejected its canary")
+    waiting_for: str | None = Field(description="Why it waits between two nodes, and what to do; null for no reason")
+    hold_until: Moment | None = Field(description="ISO 8601, UTC; when its maintenance window opens; null for none")
+    queue_position: int | None = Field(description="Place among tasks that wait for their turn; null when it has it")
+    policy: PolicyDocument = Field(description="Its canary, gates and maintenance windows")
+    fail_message: str | None = Field(description="Why it failed")
+
+    @classmethod
+    def of(cls, task: Task, now: datetime) -> Self:
+        """Return the task with the ETA that it has at `now`."""
+        made, left = cls.model_validate(task), eta(task, now)
+        made.phase, made.away_nodes = str(phase_of(task)), {name: str(why) for name, why in away_nodes(task).items()}
+        if left is not None:
+            made.eta_s, made.eta_low_s, made.eta_high_s = (
+                round(left.left_s),
+                math.floor(left.low_s),
+                math.ceil(left.high_s),
+            )
+        return made
+
+
+class TaskDocument(TaskHead):
+    """A task with the journal of all its nodes."""
+
+    batches: Annotated[list[list[str]], BeforeValidator(_node_names)] = Field(
+        validation_alias=AliasPath("plan", "batches"),
+        description="Names of the nodes, batch by batch, in plan order",
+    )
+    steps: list[StepDocument] = Field(description="13 sub-steps of each node, in plan order")
+    summary: SummaryDocument | None = Field(default=None, description="How it stands; null unless the call asks for it")
+    live: LiveDocument | None = Field(default=None, description="What `--watch` adds; null without `summary`")
+    cluster_name: str | None = Field(default=None, description="Name of its cluster; null without `summary`")
+    undone_by: str | None = Field(
+        default=None, description="The rollback or rejection of this upgrade; null for none, and without `summary`"
+    )
+    ref: str | None = Field(
+        default=None,
+        description="What names it in a command now: its cluster's name if that means this task, else its id; "
+        "null without `summary`",
+    )
+
+    @classmethod
+    def since(cls, task: Task, revision: int, now: datetime) -> Self:
+        """Return the task with only the sub-steps that have changed after this revision."""
+        made = cls.model_validate(replace(task, steps=tuple(row for row in task.steps if row.revision > revision)))
+        return made.model_copy(update=dict(TaskHead.of(task, now)))
+
+
+class HopPlace(BaseModel):
+    """Where a task is on an upgrade path."""
+
+    route_id: str = Field(description="Id of the upgrade path")
+    hop: int = Field(description="Which hop it is, from 1")
+    hops_total: int = Field(description="How many there are")
+
+
+class ListedTask(TaskDocument):
+    """A task in the list of its cluster."""
+
+    route: HopPlace | None = Field(default=None, description="Its place on an upgrade path; null for none")
+
+    @classmethod
+    def on_path(cls, task: Task, paths: Sequence[UpgradePath], now: datetime) -> Self:
+        """Return the task with its place on the path that it belongs to."""
+        made = cls.of(task, now)
+        for path in paths:
+            if number := path.number_of(task.id):
+                made.route = HopPlace(route_id=path.id, hop=number, hops_total=len(path.hops))
+        return made
+
+
+class TaskNodeDocument(Document):
+    """One node of a task."""
+
+    name: str = Field(description="Node name")
+    batch: int = Field(description="Which batch it is in, from 1")
+    status: Literal["WAITING", "RUNNING", "SUCCESS", "FAILED"] = Field(description="What its sub-steps add up to")
+    begin: Moment | None = Field(description="ISO 8601, UTC; null before it begins")
+    end: Moment | None = Field(description="ISO 8601, UTC; null before it is done")
+    steps: list[StepDocument] = Field(description="Its 13 sub-steps")
+
+    @classmethod
+    def all_of(cls, task: Task, names: Sequence[str]) -> list[Self]:
+        """Return these nodes of the task, each with the state that its 13 sub-steps add up to."""
+        rows = {name: task.steps_of(name) for name in names}
+        batch_of = {node.name: number for number, batch in enumerate(task.plan.batches, 1) for node in batch}
+        return [
+            cls(
+                name=name,
+                batch=batch_of[name],
+                status=_node_status(rows[name]).value,
+                begin=min((row.begin for row in rows[name] if row.begin), default=None),
+                end=rows[name][-1].end if rows[name] else None,
+                steps=[StepDocument.model_validate(row) for row in rows[name]],
+            )
+            for name in names
+        ]
+
+
+class TaskNodePage(BaseModel):
+    total: int = Field(description="How many there are in all")
+    nodes: list[TaskNodeDocument] = Field(description="Those of this page, in plan order")
+
+
+class TaskPage(BaseModel):
+    total: int = Field(description="How many there are in all")
+    tasks: list[ListedTask] = Field(description="Those of this page, newest first")
+
+
+class HopDocument(Document):
+    """One hop of an upgrade path."""
+
+    to: str | None = Field(default=None, description="engine:version; null when the image has left the catalogue")
+    image_id: str = Field(description="Image to go to")
+    task_id: str | None = Field(description="Its task; null before it has begun")
+    status: str = Field(default="WAITING", description="WAITING, or its task's status")
+
+
+class UpgradePathDocument(Document):
+    """An upgrade path that has begun."""
+
+    route_id: str = Field(validation_alias="id", description="Id of the upgrade path")
+    cluster_id: str = Field(description="Cluster id")
+    status: str = Field(description="RUNNING also while it waits; SUCCESS; ABORTED")
+    hop: int = Field(validation_alias="begun", description="How many hops have begun")
+    hops_total: Count = Field(validation_alias=AliasPath("hops"), description="How many there are")
+    strategy: str | None = Field(description="The strategy for its nodes; null for that of the cluster")
+    reindex: bool = Field(description="Whether Shardlift rebuilds indices that are too old, between two hops")
+    snapshot: bool = Field(description="Whether Shardlift takes a snapshot before the first hop")
+    group_id: str | None = Field(description="Id of its group; null if it began at once, and alone")
+    waits: WaitDocument | None = Field(description="Why it waits; null while it continues")
+    waiting_for: str | None = Field(description="`waits` as a text, with the commands for its actions")
+    look_at: Moment | None = Field(description="ISO 8601, UTC; when Shardlift tries the next hop again")
+    created_at: Moment = Field(description="ISO 8601, UTC")
+    ended_at: Moment | None = Field(description="ISO 8601, UTC; null while it is RUNNING")
+    hops: list[HopDocument] = Field(description="In order")
+    summary: SummaryDocument | None = Field(default=None, description="How its cluster stands; null unless asked for")
+    live: LiveDocument | None = Field(default=None, description="What `--watch` adds; null without `summary`")
+
+    @classmethod
+    def of(cls, upgrade_path: UpgradePath, images: Mapping[str, Image], task: Task | None) -> Self:
+        """Return the upgrade path. `images`: by id; `task`: that of the newest hop."""
+        made = cls.model_validate(upgrade_path)
+        for number, hop in enumerate(made.hops, 1):
+            image = images.get(hop.image_id) or plain_release(hop.image_id)
+            hop.to = image.reference if image else None
+            if hop.task_id is not None:
+                # A hop begins only once all hops before it are SUCCESS.
+                ended = number < upgrade_path.begun or upgrade_path.status is UpgradePathStatus.SUCCESS or task is None
+                hop.status = "SUCCESS" if ended or task is None else str(task.status)
+        return made
