@@ -5,7 +5,9 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from http import HTTPStatus
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
+
+from shardlift.text.remedy import Remedy, get_commands, list_findings
 
 if TYPE_CHECKING:
     from shardlift.model import Finding
@@ -47,7 +49,14 @@ class ShardliftError(Exception):
             out["value"] = self.value if plain else str(self.value)
         if self.remedy is not None:
             out["remedy"] = self.remedy
+        if commands := get_commands(self.remedy):
+            out["commands"] = list(commands)
         return out
+
+    def _describe_findings(self, findings: Sequence[Finding]) -> dict[str, object]:
+        """See `list_findings` for why the commands are not inside each finding."""
+        commands = dict.fromkeys((*get_commands(self.remedy), *(line for one in findings for line in one.commands)))
+        return {"findings": [one.as_dict(commands=False) for one in findings], "commands": list(commands)}
 
 
 class UsageError(ShardliftError):
@@ -73,7 +82,7 @@ class RefusedError(ShardliftError):
         self.findings = findings
 
     def as_dict(self) -> dict[str, object]:
-        return super().as_dict() | {"findings": [finding.as_dict() for finding in self.findings]}
+        return super().as_dict() | self._describe_findings(self.findings)
 
 
 class NotPermittedError(ShardliftError):
@@ -97,8 +106,7 @@ class BusyError(ShardliftError):
     findings: tuple[Finding, ...] = ()  # of a check, whose clients read `ok` and `findings` in each answer
 
     def as_dict(self) -> dict[str, object]:
-        of_check = {"ok": False, "findings": [finding.as_dict() for finding in self.findings]}
-        return super().as_dict() | (of_check if self.findings else {})
+        return super().as_dict() | ({"ok": False, **self._describe_findings(self.findings)} if self.findings else {})
 
 
 class FencedError(ShardliftError):
@@ -156,10 +164,11 @@ _KINDS = {kind.code: kind for kind in (UsageError, NotFoundError, BusyError, Fen
 _KINDS["master_key"] = UsageError  # an unusable master key has the exit code of a wrong setting
 
 
-def error_of(document: Mapping[str, object], usual: type[ShardliftError] = ShardliftError) -> ShardliftError:
+def error_of(document: Mapping[str, Any], usual: type[ShardliftError] = ShardliftError) -> ShardliftError:
     """Return the error that `as_dict` has described. One of an unknown kind becomes a `usual` error with its code."""
     message, remedy = str(document["message"]), document.get("remedy")
-    remedy = None if remedy is None else str(remedy)
+    if remedy is not None:
+        remedy = Remedy(remedy, (line for line in document.get("commands") or () if line in remedy))
     if document.get("error") == RefusedError.code:
         return RefusedError(message, _findings(document), remedy=remedy)
     kind = _KINDS.get(str(document.get("error")), usual)
@@ -174,5 +183,4 @@ def error_of(document: Mapping[str, object], usual: type[ShardliftError] = Shard
 def _findings(document: Mapping[str, object]) -> tuple[Finding, ...]:
     from shardlift.model import Finding  # noqa: PLC0415 - the model imports nothing, but errors are everywhere
 
-    findings = document.get("findings")
-    return tuple(Finding(**one) for one in findings) if isinstance(findings, list) else ()
+    return tuple(map(Finding.from_dict, list_findings(document)))

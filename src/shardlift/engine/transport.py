@@ -34,6 +34,7 @@ from shardlift.engine.node_names import NodeNames
 from shardlift.engine.relay import RELAY_SETUP_S, Relay, RelayConnector
 from shardlift.errors import EngineError, may_pass
 from shardlift.text.printed import printable
+from shardlift.text.remedy import advise
 
 Json = Any
 """Decoded JSON. `engine.parse` checks it and turns it into model values."""
@@ -70,7 +71,7 @@ class Transport:
         relay: Relay | None = None,
     ) -> None:
         if not endpoints:
-            raise EngineError("Shardlift knows no node of the cluster", remedy="see `shardlift cluster show`")
+            raise EngineError("Shardlift knows no node of the cluster", remedy=advise("see `shardlift cluster show`"))
         self.timeout_s = request_timeout_s
         self._last_good = next(iter(endpoints))
         self._urls = {name: _base(url) for name, url in endpoints.items()}
@@ -287,7 +288,7 @@ def remedy_for(status: int | None) -> str | None:
     if status == HTTPStatus.UNAUTHORIZED:
         return "check the user and the password, the API key or the token"
     if status == HTTPStatus.FORBIDDEN:
-        return "`shardlift cluster role` prints the role that the login needs"
+        return advise("`shardlift cluster role` prints the role that the login needs")
     return None
 
 

@@ -27,6 +27,7 @@ from shardlift.model import (
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.store.journal import Control, Journal
 from shardlift.system.clock import Clock
+from shardlift.text.remedy import get_commands
 
 _PAUSE_FIRST_S = 0.1
 _PAUSE_LAST_S = 2.0
@@ -99,7 +100,7 @@ def failure_report(error: ShardliftError, more: Mapping[str, object]) -> tuple[s
         parts += [str(finding) for finding in error.findings]
         parts += [f"{key}: {value}" for key, value in error.evidence.items() if key not in _FROM_LOG]
     if error.remedy:
-        evidence["remedy"] = error.remedy
+        evidence |= {"remedy": error.remedy, "commands": list(get_commands(error.remedy))}
         parts.append(f"remedy: {error.remedy}")
     return "; ".join(parts), evidence
 

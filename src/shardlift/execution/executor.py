@@ -47,6 +47,7 @@ from shardlift.model import (
     WaitKind,
 )
 from shardlift.store.database import StoreError
+from shardlift.text.remedy import advise
 
 _log = structlog.get_logger(__name__)
 
@@ -293,7 +294,7 @@ class Executor:
             _log.exception("sub-step broke", task=task_id, node=plan.name, step=step.title)
             ours = ShardliftError(
                 f"an error in Shardlift itself: {type(error).__name__}: {error}",
-                remedy="see the log of `shardlift serve`, report it, then retry",
+                remedy=advise("see the log of `shardlift serve`, report it, then retry"),
             )
             await self._journal_failure(plan.name, step, ours, {})
             raise Stop(plan.name, step, ours.message) from None

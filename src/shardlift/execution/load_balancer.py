@@ -18,6 +18,7 @@ from shardlift.model import Cluster, Node, TrafficHook
 from shardlift.store.hooks import TRAFFIC
 from shardlift.store.journal import Journal, SettingChange
 from shardlift.system.clock import Clock
+from shardlift.text.remedy import advise
 
 T = TypeVar("T")
 
@@ -120,7 +121,7 @@ class ClusterLoadBalancer:
 
     def _require_client(self) -> LoadBalancer:
         if self.client is None:
-            raise HookError("the cluster has no traffic hook", remedy="set one with `shardlift cluster hook`")
+            raise HookError("the cluster has no traffic hook", remedy=advise("set one with `shardlift cluster hook`"))
         return self.client
 
     async def _removed(self, name: str) -> SettingChange | None:

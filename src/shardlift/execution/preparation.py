@@ -20,6 +20,7 @@ from shardlift.model.task import Preparation
 from shardlift.planning.rules.lists import check_hosts
 from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise, join_remedies
 
 T = TypeVar("T")
 
@@ -63,8 +64,8 @@ async def prepare_task(context: ClusterContext, task: Task) -> None:
         reboots=task.policy.reboot,
     )
     if blocking := tuple(one for one in check_hosts(rule_input) if one.severity is Severity.BLOCK):
-        remedies = "; ".join(dict.fromkeys(one.remedy for one in blocking))
-        raise StepFailedError("the hosts are not ready", findings=blocking, remedy=f"{remedies}; then retry")
+        remedies = join_remedies("; ", dict.fromkeys(one.remedy for one in blocking))
+        raise StepFailedError("the hosts are not ready", findings=blocking, remedy=advise("{}; then retry", remedies))
 
 
 async def shown(context: ClusterContext, task: Task, work: Coroutine[Any, Any, T]) -> T:

@@ -19,6 +19,7 @@ from shardlift.store.codec import spare_from
 from shardlift.store.journal import Journal, SettingChange
 from shardlift.store.turns import HOSTS, SPARE
 from shardlift.text.printed import named
+from shardlift.text.remedy import advise
 
 VALUE, TOKEN, VOTING, LIMIT, JOBS, REPOSITORY = _KINDS = "value", "token", "voting", "limit", "jobs", "repository"
 PASSING = frozenset({None, 429, 503})
@@ -34,7 +35,7 @@ class ArchivedSettingsError(EngineError):
         super().__init__(
             "no_archived_settings: the cluster refuses every change of its settings because it keeps unknown ones: "
             f"{', '.join(settings.archived)}",
-            remedy=f"{archived_removal(settings)}, then retry",
+            remedy=advise("{}, then retry", archived_removal(settings)),
             status=_BAD_REQUEST,
         )
 

@@ -11,6 +11,7 @@ from shardlift.errors import HookError
 from shardlift.load_balancers.protocol import WithoutStatus
 from shardlift.model import Node, TrafficAction, filled, values_of
 from shardlift.system.program import USUAL_UMASK, said, visible_environment
+from shardlift.text.remedy import advise
 
 _KEPT_BYTES = 2000
 _CHUNK_BYTES = 16_384
@@ -46,7 +47,7 @@ class CommandHook(WithoutStatus):
         except OSError as error:
             raise HookError(
                 f"Shardlift cannot run the traffic hook {argv[0]}: {error.strerror or error}",
-                remedy="make it executable for the user that `shardlift serve` runs as, then retry",
+                remedy=advise("make it executable for the user that `shardlift serve` runs as, then retry"),
             ) from None
         tail = bytearray()
         try:

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 
 from shardlift.errors import HookError
 from shardlift.model import Node
+from shardlift.text.remedy import advise
 
 _ANSWER_MAX_BYTES = 8 << 20
 _RUNNING = 2
@@ -66,7 +67,7 @@ class Haproxy:
                 if not any(one.serving for one in known if one.backend == server.backend and one != server):
                     raise HookError(
                         f"{node.name} is the last working server of HAProxy's backend {server.backend}",
-                        remedy="find out why the others are down (`show servers state`), then retry",
+                        remedy=advise("find out why the others are down (`show servers state`), then retry"),
                     )
             for server in servers:
                 await self._set(server, "drain")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from shardlift.model.cluster import COMPOSE, COMPOSE_SSH, HERE, Cluster
 from shardlift.text.printed import command
+from shardlift.text.remedy import advise
 
 
 def advise_mount(container: str, path: str, copy: str, user: str = "1000:1000") -> str:
@@ -16,7 +17,7 @@ def advise_mount(container: str, path: str, copy: str, user: str = "1000:1000") 
         *(copy, container, f"{container}:{path}/.", copy, user, copy),
     )
     volume = command("{}", f"{copy}:{path}")
-    return f"run `{steps}`, add the volume `{volume}` to the service, and recreate the container"
+    return advise("run `{}`, add the volume `{}` to the service, and recreate the container", steps, volume)
 
 
 def advise_adoption(cluster: Cluster) -> str:

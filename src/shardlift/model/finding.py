@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
+from typing import Any
+
+from shardlift.text.remedy import Remedy, get_commands
 
 NAMES_KNOWN = "names_known"  # the rule that warns of a name in a list that matches no node
 
@@ -30,7 +34,7 @@ class FindingTag(StrEnum):
 class Finding:
     """One result of a rule: the node, index or cluster (`subject`), the reason, the evidence, and the remedy.
 
-    `tag` is neither stored nor sent.
+    `tag` is neither stored nor sent. `commands`: those in the remedy, taken from it if it is a `Remedy`.
     """
 
     rule: str
@@ -40,8 +44,19 @@ class Finding:
     evidence: str
     remedy: str
     tag: FindingTag | None = field(default=None, compare=False)
+    commands: tuple[str, ...] = field(default=(), compare=False)
 
-    def as_dict(self) -> dict[str, str]:
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "commands", get_commands(self.remedy) or self.commands)
+
+    @classmethod
+    def from_dict(cls, found: Mapping[str, Any]) -> Finding:
+        """Reverse `as_dict`. Unknown fields are ignored, because they may come from a newer server."""
+        remedy = Remedy(found["remedy"], found.get("commands", ()))
+        severity = Severity(found["severity"])
+        return cls(found["rule"], severity, found["subject"], found["reason"], found["evidence"], remedy)
+
+    def as_dict(self, *, commands: bool = True) -> dict[str, Any]:
         return {
             "rule": self.rule,
             "severity": str(self.severity),
@@ -49,7 +64,7 @@ class Finding:
             "reason": self.reason,
             "evidence": self.evidence,
             "remedy": self.remedy,
-        }
+        } | ({"commands": list(self.commands)} if commands else {})
 
     def __str__(self) -> str:
         return f"{self.rule}: {self.subject}: {self.reason} ({self.evidence}). {self.remedy}"

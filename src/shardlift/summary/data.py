@@ -67,18 +67,23 @@ class Fact:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """What an operator must do. `command`: a command or a request to copy for it. `rule`: that of its finding."""
+    """What an operator must do. `command`: a command or a request to copy for it. `rule`: that of its finding.
+
+    `commands`: those that are part of `text`.
+    """
 
     title: str
     text: str = ""
     command: str = ""
     actions: tuple[Action, ...] = ()
     rule: str = ""
+    commands: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class Summary:
     """`sentence` has no full stop. `commands`: what an operator must run on a host now.
+    `detail_commands`: those that are part of `detail`.
 
     Of a failure: `log` has the engine's lines around its `cause`, and `error` everything for a bug report.
     `way_back`: while the hosts keep files for a rollback, the ways to end that. A person chooses one, or none.
@@ -95,6 +100,7 @@ class Summary:
     cause: str = ""
     error: str = ""
     way_back: tuple[Step, ...] = ()
+    detail_commands: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
+from typing import Any
 
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, Finding, Image, Severity
@@ -23,14 +23,13 @@ from shardlift.text.printed import command
 from shardlift.text.readable import folded
 from shardlift.work.checking.reports import CheckReport
 
-_REQUEST = re.compile(r"`?((?:PUT|POST|DELETE) [\w%*,./?=&-]+(?: \{.*\})?)`?")
 _NOT_DEAD = "dead_node_is_down"  # a warning that the verdict has
 NODE_DOWN = "nodes_present"  # and another one
 _NUMBERS = ("no", "one", "two", "three", "four", "five")
 _NOT_BEGUN = "Nothing has started."
 _TOO_SMALL = "It cannot go on while a node is away, so it needs more nodes or a downtime. "
 
-Found = Mapping[str, str]
+Found = Mapping[str, Any]
 
 
 def upgrade_verdict(
@@ -66,13 +65,11 @@ def upgrade_verdict(
         more = f"It is halfway there: {left} of {len(cluster.nodes)} nodes to upgrade."
     else:
         more = "" if named else f"{goal.version} is the newest release that one upgrade reaches."
-    return replace(found, detail=joined((found.detail, more, _between_hops(cluster, hops))))
-
-
-def _between_hops(cluster: Cluster, hops: Sequence[CheckReport]) -> str:
-    if len(hops) == 1 or hops[0].way_back is not WayBack.ROLLBACK:
-        return ""
-    return message(f"After each hop, it waits until you run `{command('shardlift task finalize {}', cluster.name)}`")
+    if len(hops) > 1 and hops[0].way_back is WayBack.ROLLBACK:
+        finalize = command("shardlift task finalize {}", cluster.name)
+        more = joined((more, message(f"After each hop, it waits until you run `{finalize}`")))
+        found = replace(found, detail_commands=(finalize,))
+    return replace(found, detail=joined((found.detail, more)))
 
 
 def upgrade_wish(goal: Image, hops: int = 1, *, downtime: bool = False) -> str:
@@ -124,8 +121,9 @@ def existing_verdict(report: ExistingReport, *, named: bool = True) -> Summary:
         )
     if report.check.blocking and report.refused:
         said = text("Shardlift cannot judge {}: the login lacks a privilege", cluster.name)
-        remedy = "Check again once the login has the role that this prints: `shardlift cluster role`"
-        return Summary(State.NEEDS_OPERATOR, said, message(remedy), steps=found.steps)
+        role = "shardlift cluster role"
+        detail = message(f"Check again once the login has the role that this prints: `{role}`")
+        return Summary(State.NEEDS_OPERATOR, said, detail, steps=found.steps, detail_commands=(role,))
     return found
 
 
@@ -197,13 +195,13 @@ def _title(cluster: Cluster, found: Found) -> str:
 
 
 def _step(cluster: Cluster, found: Found, image: str) -> Step:
-    request = _REQUEST.fullmatch(found["remedy"])
+    commands = tuple(found["commands"])
+    request = found["remedy"] if commands == (found["remedy"],) else ""
     remedy = "This request changes that:" if request else sentence(found["remedy"])
     words = message(f"Seen: {found['evidence']}. {remedy}")
     action = _action(cluster, found, image) if cluster.id else None  # otherwise Shardlift has only read the cluster
-    return Step(
-        _title(cluster, found), words, request[1] if request else "", (action,) if action else (), found["rule"]
-    )
+    actions = (action,) if action else ()
+    return Step(_title(cluster, found), words, request, actions, found["rule"], () if request else commands)
 
 
 def _action(cluster: Cluster, found: Found, image: str) -> Action | None:

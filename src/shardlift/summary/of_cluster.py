@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from typing import Any
 
 from shardlift.hosts.kinds import kind_of
 from shardlift.model import Cluster, ClusterStatus, EngineKind, Health, Image, TaskKind, Version, WaitKind
@@ -34,6 +35,7 @@ from shardlift.summary.wording import (
 )
 from shardlift.text.printed import command
 from shardlift.text.readable import release_name
+from shardlift.text.remedy import read_remedy
 
 _TODO_MAX = 3
 _LIFTS_BLOCKS = Version.parse("7.4.0")  # of Elasticsearch
@@ -216,6 +218,12 @@ def check_upgrade(cluster: Cluster, label: str, image: str) -> Action:
     return Action(ActionKind.CHECK_UPGRADE, label, how, main=True, cluster_id=cluster.id, image=image)
 
 
+def create_finding_step(found: Mapping[str, Any]) -> Step:
+    """Return the step for a stored finding."""
+    title, remedy = message(f"{found['subject']}: {found['reason']}"), read_remedy(found)
+    return Step(title, message(sentence(remedy)), commands=remedy.commands)
+
+
 def too_old(standing: Standing) -> bool:
     """Return whether only old indices hold up the next hop of the path."""
     waits = standing.path.waits if standing.path else None
@@ -279,7 +287,7 @@ def path_summary(
             facts=facts if may_rebuild else (ask, *facts[1:]),
         )
     again = text("Shardlift tries again {}.", at_time(path.look_at, standing.now)) if path.look_at else ""
-    todo = tuple(Step(message(f"{one['subject']}: {one['reason']}"), message(sentence(one["remedy"]))) for one in found)
+    todo = tuple(create_finding_step(one) for one in found)
     return replace(
         summary,
         sentence=text("{} waits for {}: it cannot go to {} yet", cluster.name, you, there),

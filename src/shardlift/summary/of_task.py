@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -18,7 +17,7 @@ from shardlift.summary.data import Action, ActionKind, AuditRecord, Fact, State,
 from shardlift.summary.facts import must_act, releases, users, version
 from shardlift.summary.failure import around_cause, cause_of, log_of, what_failed, whole_cause
 from shardlift.summary.kept_files import why_returned
-from shardlift.summary.of_cluster import check_upgrade
+from shardlift.summary.of_cluster import check_upgrade, create_finding_step
 from shardlift.summary.of_undone import undone_summary
 from shardlift.summary.pace import usual_s
 from shardlift.summary.phase import Absence, Phase, away_nodes
@@ -44,6 +43,7 @@ from shardlift.summary.wording import (
     when,
 )
 from shardlift.text.printed import command
+from shardlift.text.remedy import read_remedy
 
 _VERBS = {
     TaskKind.UPGRADING: "upgrades",
@@ -57,7 +57,6 @@ _RESULTS = {
     TaskKind.REBOOTING: "has restarted {}",
 }
 _HOSTS_MAX, _LATE_S = 3, 60
-_COMMAND = re.compile(r"`([^`]+)`")
 
 
 def task_summary(standing: Standing, records: Sequence[AuditRecord], *, may_act: bool) -> Summary:
@@ -356,8 +355,8 @@ class _Teller:
     def by_hand(self) -> Summary:
         waits = self.task.waits
         assert waits is not None, "that is this phase"
-        node, todo = str(waits.evidence.get("node", "")), str(waits.evidence.get("todo", ""))
-        one, commands = named(node), tuple(_COMMAND.findall(todo))
+        node, todo = str(waits.evidence.get("node", "")), read_remedy(waits.evidence, "todo")
+        one, commands = named(node), todo.commands
         third = Fact("Then", "Shardlift continues by itself", text("as soon as {} is back", one))
         asks = f"{self._name} waits for {self._you}"
         if not todo:  # something has gone wrong on the hosts
@@ -365,7 +364,7 @@ class _Teller:
             said = text("{}: {}", asks, message(cut(problem))) if problem else asks
             detail = message(sentence(problem or f"It waits for {waits.reason}"))
             return self._summary(said, detail, third, act="Yes", why="Now")
-        words = todo if len(commands) != 1 else _COMMAND.sub("the command below", todo)
+        words = todo if len(commands) != 1 else todo.replace(f"`{commands[0]}`", "the command below")
         came_back = "came_back_as" in waits.evidence
         if away_nodes(self.task).get(node) is not Absence.DUE and not came_back:
             said, again = (
@@ -436,21 +435,15 @@ class _Teller:
             return (Step(text("Find the option on {}, and remove it", named(row.node)), command=find),)
         found = row.evidence.get("findings")
         findings = found[:3] if isinstance(found, list) else []
-        todo = [
-            Step(
-                _closed(one).removesuffix(".")
-                if one.get("rule") in GATES
-                else message(f"{one['subject']}: {one['reason']}"),
-                message(sentence(one["remedy"])),
-            )
-            for one in findings
-        ]
+        todo = [create_finding_step(one) for one in findings]
+        for at, one in enumerate(findings):
+            if one.get("rule") in GATES:
+                todo[at] = replace(todo[at], title=_closed(one).removesuffix("."))
         error, remedy = str(row.evidence.get("error", "")), str(row.evidence.get("remedy", "remove the cause"))
         remedy = remedy.partition(" then retry")[0].rstrip(",;") if self.standing.undone_by else remedy
         error = "" if cause_of(row) == whole_cause(row) else error  # the sentence has a short cause already
-        return tuple(todo) or (
-            Step("Remove the cause", message(" ".join(map(sentence, filter(None, (error, remedy)))))),
-        )
+        advice = message(" ".join(map(sentence, filter(None, (error, remedy)))))
+        return tuple(todo) or (Step("Remove the cause", advice, commands=read_remedy(row.evidence).commands),)
 
     # it has ended
 

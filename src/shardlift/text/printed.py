@@ -11,6 +11,8 @@ import re
 import shlex
 from urllib.parse import quote
 
+from shardlift.text.remedy import Remedy
+
 _USUAL = re.compile(r"[\w.:-]+")
 
 
@@ -38,7 +40,8 @@ def request(template: str, *names: str, body: object = None) -> str:
     Each `{}` gets one name, encoded. Otherwise, an index called `%2a` would mean all indices.
     """
     line = template.format(*(quote(name, safe="", errors="surrogatepass") for name in names))
-    return line if body is None else f"{line} {json.dumps(body)}"
+    line = line if body is None else f"{line} {json.dumps(body)}"
+    return line if line.startswith("GET ") else Remedy(line, [line])
 
 
 def command(template: str, *words: object) -> str:

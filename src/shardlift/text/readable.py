@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
+from typing import Any
 
 _KIB = 1024
 _ENGINES = {"opensearch": "OpenSearch", "elasticsearch": "Elasticsearch"}
@@ -69,12 +70,12 @@ def moment(text: object) -> str | None:
     return f"{datetime.fromisoformat(str(text)).astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC" if text else None
 
 
-def folded(findings: Iterable[Mapping[str, str]], others: str = "--json") -> list[Mapping[str, str]]:
+def folded(findings: Iterable[Mapping[str, Any]], others: str = "--json") -> list[Mapping[str, Any]]:
     """Return the findings, with one for all that have the same rule and reason, if there are more than a few.
 
     A large cluster has the same one for thousands of indices. `others`: where a person finds all of them.
     """
-    groups: dict[tuple[str, str, str], list[Mapping[str, str]]] = defaultdict(list)
+    groups: dict[tuple[str, str, str], list[Mapping[str, Any]]] = defaultdict(list)
     for found in findings:
         groups[found["rule"], found["severity"], found["reason"]].append(found)
     return [
@@ -82,7 +83,7 @@ def folded(findings: Iterable[Mapping[str, str]], others: str = "--json") -> lis
     ]
 
 
-def _as_one(group: list[Mapping[str, str]], others: str) -> Mapping[str, str]:
+def _as_one(group: list[Mapping[str, Any]], others: str) -> Mapping[str, Any]:
     first = group[0]
     one = {**first, "subject": some([found["subject"] for found in group])}
     for part in ("evidence", "remedy"):

@@ -22,7 +22,7 @@ from shardlift.errors import BusyError, DriverError, RefusedError, ShardliftErro
 from shardlift.execution.backend import Backend
 from shardlift.execution.preparation import prepare_hosts, preparing
 from shardlift.hosts.activity import Activities
-from shardlift.model import Cluster, Finding, Image, Plan, Severity, Task, TaskKind, TaskStatus
+from shardlift.model import Cluster, Finding, Image, Plan, Task, TaskKind, TaskStatus
 from shardlift.model.requests import Intent
 from shardlift.model.task import Preparation
 from shardlift.planning.plan.batches import why_alone
@@ -209,10 +209,7 @@ class Admission:
 
 def _folded(warnings: Iterable[Finding]) -> tuple[Finding, ...]:
     """Return the warnings to store. A large cluster can have the same one for thousands of indices."""
-    return tuple(
-        Finding(one["rule"], Severity.WARN, one["subject"], one["reason"], one["evidence"], one["remedy"])
-        for one in folded((warning.as_dict() for warning in warnings), "`shardlift check --json`")
-    )
+    return tuple(map(Finding.from_dict, folded((one.as_dict() for one in warnings), "`shardlift check --json`")))
 
 
 def required_plan(cluster: Cluster, image: Image, report: CheckReport, kind: TaskKind) -> Plan:

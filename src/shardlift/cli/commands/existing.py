@@ -11,6 +11,7 @@ from shardlift.cli.connection.client import Client, Document
 from shardlift.cli.display.check import facts_of, verdict_of
 from shardlift.text.printed import printable
 from shardlift.text.readable import counted, release_name, size
+from shardlift.text.remedy import list_findings
 
 
 def of_known(client: Client, ref: str, found: Document, path: Document | None) -> Document:
@@ -30,7 +31,7 @@ def of_known(client: Client, ref: str, found: Document, path: Document | None) -
 
 
 def _of_path(path: Document) -> Document:
-    findings = [one for hop in path["hops"] for one in hop["findings"]]
+    findings = [one for hop in path["hops"] for one in list_findings(hop)]
     return {"ok": path["ok"], "findings": findings, "forecast": path["hops"][0].get("forecast")}
 
 

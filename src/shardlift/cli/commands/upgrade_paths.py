@@ -21,6 +21,7 @@ from shardlift.cli.options.common import ClusterRef, Verbose
 from shardlift.errors import RefusedError
 from shardlift.model import Finding, TaskStatus
 from shardlift.text.printed import command
+from shardlift.text.remedy import list_findings
 
 app = typer.Typer(no_args_is_help=True)
 
@@ -88,10 +89,10 @@ def upgrade_by_path(
         check_sheet(report, name, reindex=body["reindex"]).print()
     hops = report["hops"]
     if not report["ok"]:
-        findings = [finding for hop in hops for finding in hop["findings"] if finding["severity"] == "block"]
+        findings = [finding for hop in hops for finding in list_findings(hop) if finding["severity"] == "block"]
         raise RefusedError(
             f"the upgrade path of {len(hops)} hops cannot start now",
-            tuple(Finding(**one) for one in findings) if as_json else (),  # a person has just read the findings
+            tuple(map(Finding.from_dict, findings)) if as_json else (),  # a person has just read the findings
             remedy="fix what blocks it, then run the command again",
         )
     if not yes and not _approved(report, as_json=as_json):

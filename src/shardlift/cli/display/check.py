@@ -11,6 +11,7 @@ from shardlift.cli.display.layout import Sheet
 from shardlift.cli.display.output import stdout
 from shardlift.text.printed import command
 from shardlift.text.readable import counted, release_name, size, some
+from shardlift.text.remedy import list_findings
 
 
 def check_sheet(report: Document, cluster: str, *, reindex: bool = False) -> Sheet:
@@ -22,12 +23,12 @@ def check_sheet(report: Document, cluster: str, *, reindex: bool = False) -> She
     state = summary.get("state", "ok") if report["ok"] or summary.get("state") == "ok" else "block"
     sheet = Sheet(stdout()).headline(state, verdict_of(report))
     if summary.get("detail"):
-        add_remedy(sheet, summary["detail"], indent=2)
+        add_remedy(sheet, summary["detail"], summary.get("detail_commands"), indent=2)
     for refusal in report.get("refused", ()):
         sheet.text(refusal, indent=2, lead="Not read: ", hang=4)
     if report["ok"] or state != "ok":  # otherwise all nodes run the target, which the verdict has said
         to_mind = {step["rule"] for step in summary.get("steps", ())}
-        add_findings(sheet, (one for hop in hops for one in hop["findings"]), cluster=cluster, to_mind=to_mind)
+        add_findings(sheet, (one for hop in hops for one in list_findings(hop)), cluster=cluster, to_mind=to_mind)
     _add_file_changes(sheet, report.get("file_changes", ()))
     if "hops" in report:
         _add_hops(sheet, hops, cluster, reindex=reindex)
@@ -82,7 +83,7 @@ def _add_hops(sheet: Sheet, hops: Sequence[Document], cluster: str, *, reindex: 
                 else f"With --reindex, Shardlift rebuilds them. Otherwise it waits here until you run `{how}`"
             )
             sheet.text(f"It cannot open {counted(len(old), 'index', 'indices')}: {some(old)}.", indent=5)
-            add_remedy(sheet, way, indent=5)
+            add_remedy(sheet, way, [how], indent=5)
 
 
 def _add_rules(sheet: Sheet, hops: Sequence[Document]) -> None:

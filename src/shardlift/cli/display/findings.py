@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any
 
 from rich.cells import cell_len
 from rich.text import Text
@@ -10,6 +11,7 @@ from rich.text import Text
 from shardlift.cli.display.layout import Sheet, parts_to_copy
 from shardlift.text.printed import printable
 from shardlift.text.readable import folded
+from shardlift.text.remedy import split_at_commands
 
 _INDENT = 4
 _RULE_COLUMN_MAX = 100  # further right, the eye loses the line
@@ -18,7 +20,7 @@ _ENGINES = ("opensearch", "elasticsearch")
 
 
 def add_findings(
-    sheet: Sheet, findings: Iterable[Mapping[str, str]], *, cluster: str = "", to_mind: Collection[str] = ()
+    sheet: Sheet, findings: Iterable[Mapping[str, Any]], *, cluster: str = "", to_mind: Collection[str] = ()
 ) -> Sheet:
     """Add the findings, those that block first. `to_mind`: the rules whose warnings the verdict asks to act on."""
 
@@ -31,17 +33,19 @@ def add_findings(
             sheet.text(found["subject"], indent=_INDENT)
         if found["evidence"]:
             sheet.text(f"Seen: {found['evidence']}", indent=_INDENT, style="dim")
-        add_remedy(sheet, _capital(found["remedy"], found["subject"]), indent=_INDENT)
+        add_remedy(sheet, _capital(found["remedy"], found["subject"]), found.get("commands"), indent=_INDENT)
     return sheet.blank()
 
 
-def add_remedy(sheet: Sheet, remedy: str, *, indent: int) -> Sheet:
-    """Add a text in which each command, and each request that changes something, gets a line of its own."""
-    for words, to_copy in parts_to_copy(remedy):
-        if to_copy:
-            sheet.command(words, indent=indent + 2)
-        elif plain := words.lstrip(",;:.) ").rstrip("( "):
-            sheet.text(plain, indent=indent)
+def add_remedy(sheet: Sheet, remedy: str, commands: Sequence[str] | None = None, *, indent: int) -> Sheet:
+    """Add a text with each command on its own line. `commands`: None in records of earlier releases."""
+    if commands is None:
+        commands = [part for part, to_copy in parts_to_copy(remedy) if to_copy]
+    for part, is_command in split_at_commands(remedy, commands):
+        if is_command:
+            sheet.command(part, indent=indent + 2)
+        else:
+            sheet.text(part, indent=indent)
     return sheet
 
 

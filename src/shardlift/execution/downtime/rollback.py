@@ -21,6 +21,7 @@ from shardlift.execution.steps.traffic_removal import traffic_removal
 from shardlift.model import Cluster, NodePlan, Plan, Policy, SubStep, Task, TaskKind, TaskStatus
 from shardlift.text.printed import command
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise
 
 RAN = "ran"
 """Key in the evidence of sub-step 1: whether the node ran before the rollback."""
@@ -132,7 +133,9 @@ class RollbackSteps:
         if ran or not await ctx.keeper.data_untouched(ctx.node, key=self._key):
             raise StepFailedError(
                 "someone has started the node, so it may have accepted writes that a rollback would lose",
-                remedy=f"if you can do without them, run `{command('shardlift task rollback {}', ctx.cluster.name)}`",
+                remedy=advise(
+                    "if you can do without them, run `{}`", command("shardlift task rollback {}", ctx.cluster.name)
+                ),
             )
 
     async def _return(self, ctx: StepContext) -> Outcome:

@@ -32,6 +32,7 @@ from shardlift.planning.advice.by_hand import (
 from shardlift.planning.advice.by_hand_back import rejection_instruction
 from shardlift.planning.rules.returning import copies_can_return
 from shardlift.text.printed import named
+from shardlift.text.remedy import get_commands, read_remedy
 
 # The rule copies_can_return reads the whole cluster, and a person may take days.
 _RULE_S = 15.0
@@ -47,7 +48,9 @@ class ByHand(ByOthers):
             async with _asking(ctx, _respect_wishes):
                 members = await members_of(ctx)
                 if await is_gone(ctx, members):
-                    return Outcome("Someone has stopped the node.", {"todo": todo})
+                    return Outcome(
+                        "Someone has stopped the node.", {"todo": todo, "commands": list(get_commands(todo))}
+                    )
                 if members is None:
                     continue
                 if not todo or not ctx.plan.fresh_data:  # a node that stops no longer says where its data is
@@ -64,7 +67,7 @@ class ByHand(ByOthers):
 
     async def start(self, ctx: StepContext) -> Outcome:
         """If the old version runs again, for example after a reboot of the host, the person has to stop it again."""
-        todo, watch = str(ctx.evidence_of(SubStep.NODE_SHUTDOWN).get("todo") or await _todo(ctx, None)), _Watch(ctx)
+        todo, watch = read_remedy(ctx.evidence_of(SubStep.NODE_SHUTDOWN), "todo") or await _todo(ctx, None), _Watch(ctx)
         async for _ in ctx.rounds(math.inf, pause_last_s=JOIN_PAUSE_S):
             members = None
             async with _asking(ctx, _respect_abort):
@@ -176,7 +179,8 @@ async def _data_paths(ctx: StepContext, member: NodeSeen | None) -> str:
 
 async def _ask(ctx: StepContext, reason: str, todo: str, **more: str) -> None:
     """Show what a person has to do, for as long as they do not."""
-    evidence = {"task_id": ctx.task_id, "node": ctx.node.name, "todo": todo, **more}
+    evidence: dict[str, object] = {"task_id": ctx.task_id, "node": ctx.node.name, "todo": todo, **more}
+    evidence["commands"] = list(get_commands(todo))
     await ctx.report(Wait(WaitKind.HOST, reason, evidence).as_progress())
 
 

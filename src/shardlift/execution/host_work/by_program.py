@@ -16,6 +16,7 @@ from shardlift.model import NodeSeen
 from shardlift.planning.rejection import cannot_bootstrap
 from shardlift.system.program import run_program, said
 from shardlift.text.printed import named
+from shardlift.text.remedy import advise
 
 # While the program runs, the progress of the sub-step has these: the home whose server runs it, and until when it may
 # run. If this server is lost, the program goes on, and only a server of the same home sees its end.
@@ -93,7 +94,7 @@ async def _members(ctx: StepContext) -> Mapping[str, NodeSeen] | None:
     try:
         return await members_of(ctx)
     except SameNameError as error:  # a program cannot rename a node
-        raise StepFailedError(error.message, remedy=f"{error.remedy}; then retry") from None
+        raise StepFailedError(error.message, remedy=advise("{}; then retry", error.remedy)) from None
 
 
 async def _run(ctx: StepContext, action: str) -> dict[str, object]:
@@ -129,7 +130,7 @@ async def _run(ctx: StepContext, action: str) -> dict[str, object]:
     except OSError as error:
         raise StepFailedError(
             f"Shardlift cannot run {command[0]}: {error.strerror or error}",
-            remedy="make it executable for the user that `shardlift serve` runs as, then retry",
+            remedy=advise("make it executable for the user that `shardlift serve` runs as, then retry"),
         ) from None
     evidence = {"action": action, **ended.evidence}
     if ended.code != 0:

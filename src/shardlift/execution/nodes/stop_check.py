@@ -13,6 +13,7 @@ from shardlift.planning.rules.rule_input import RuleInput
 from shardlift.planning.safety import electorate, last_copies, shard_names
 from shardlift.text.printed import command, named
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise
 
 
 async def why_not_stop(ctx: StepContext) -> StepFailedError | None:
@@ -37,7 +38,7 @@ async def why_not_stop(ctx: StepContext) -> StepFailedError | None:
         return StepFailedError(
             f"{len(alone)} shards have their only started copy on the node: {some(alone)}",
             findings=(finding,),
-            remedy="retry" if ctx.plan.moves_last_copies else f"{finding.remedy}, then retry",
+            remedy="retry" if ctx.plan.moves_last_copies else advise("{}, then retry", finding.remedy),
         )
     return None
 
@@ -67,8 +68,11 @@ def _missing(ctx: StepContext, away: list[str], members: tuple[NodeSeen, ...]) -
     return StepFailedError(
         f"{named(away[0])} is in the cluster, but does not answer at {adopted[away[0]].url}",
         evidence={"away": away},
-        remedy=f"if it has another address now, run `{adopt}` with the same options as before; otherwise see its log; "
-        "then retry",
+        remedy=advise(
+            "if it has another address now, run `{}` with the same options as before; otherwise see its log; "
+            "then retry",
+            adopt,
+        ),
     )
 
 

@@ -16,6 +16,7 @@ from shardlift.execution.shards.in_flight_limit import Group, begin_moves
 from shardlift.model import CopyState, Finding, Move, Observation, ShardCopy
 from shardlift.planning.plan.explicit_moves import departures
 from shardlift.planning.safety import last_copies, shard_names
+from shardlift.text.remedy import advise
 
 _SLOT_POLL_S = 1.0
 _SLOT_POLL_LAST_S = 5.0
@@ -147,7 +148,7 @@ def stalled(alone: frozenset[Group], stuck: tuple[Finding, ...]) -> StepFailedEr
         f"{len(alone)} shard copies cannot leave the node and have no started copy elsewhere",
         evidence={"shards_left": shard_names(alone)[:_NAMED_MAX]},
         findings=stuck,
-        remedy=f"{remedy}; then retry: the data stays where it is meanwhile",
+        remedy=advise("{}; then retry: the data stays where it is meanwhile", remedy),
     )
 
 

@@ -37,6 +37,7 @@ from shardlift.model.task import APPROVED_AT
 from shardlift.model.wait import CAN_RETURN
 from shardlift.planning.rules.unassigned import unexplained_unassigned
 from shardlift.text.printed import command, named
+from shardlift.text.remedy import advise
 
 _LONG_POLL_S = 2.0
 # How long another node may be missing before the sub-step fails. The engines themselves drop a node after three failed
@@ -159,8 +160,10 @@ async def require_as_planned(ctx: StepContext, seen: NodeSeen) -> None:
     if (seen.engine, seen.version) != (ctx.image.engine, ctx.image.version):
         raise StepFailedError(
             f"the node came back as {seen.engine} {seen.version}, not as {ctx.image.reference}",
-            remedy="something has changed its package meanwhile: hold the package on the other hosts, then run "
-            f"`{command('shardlift upgrade {} --to {}', ctx.cluster.name, f'{seen.engine}:{seen.version}')}`"
+            remedy=advise(
+                "something has changed its package meanwhile: hold the package on the other hosts, then run `{}`",
+                command("shardlift upgrade {} --to {}", ctx.cluster.name, f"{seen.engine}:{seen.version}"),
+            )
             if ctx.restarts
             else "see which engine its folder links to, then retry",
         )
@@ -238,7 +241,7 @@ async def _stable(ctx: StepContext, progress: Mapping[str, object]) -> Health:
     raise StepFailedError(
         f"the cluster did not become stable within {ctx.settings.rejoin_timeout_s:.0f} s: {why}",
         evidence={"why": why},
-        remedy=f"{remedy or 'GET _cluster/allocation/explain gives the reason; fix it'}, then retry",
+        remedy=advise("{}, then retry", remedy or "GET _cluster/allocation/explain gives the reason; fix it"),
     )
 
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from shardlift.errors import HookError
 from shardlift.execution.context import Outcome, StepContext, StepFailedError
 from shardlift.model import Leftovers, TrafficHook
+from shardlift.text.remedy import advise
 
 # A request that was already on its way can arrive right after a look.
 _QUIET_LOOKS = 2
@@ -25,7 +26,7 @@ async def traffic_removal(ctx: StepContext) -> Outcome:
     if ctx.load_balancer.unreadable is not None:
         raise StepFailedError(
             f"the traffic hook cannot be used, so the node is not stopped: {ctx.load_balancer.unreadable}",
-            remedy="fix that, or set the hook again with `shardlift cluster hook`, then retry",
+            remedy=advise("fix that, or set the hook again with `shardlift cluster hook`, then retry"),
         )
     if hook is None:
         in_flight = await ctx.engine.in_flight(ctx.node.name)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from shardlift.errors import DriverError
 from shardlift.hosts.agent.node import Answer
 from shardlift.text.printed import command
+from shardlift.text.remedy import advise
 
 AGENT = "/usr/local/sbin/shardlift-host"
 PROTOCOL = 3
@@ -41,7 +42,7 @@ class OutdatedAgentError(DriverError):
         update = install_command("shardlift host agent", "shardlift-host", 755, AGENT, host)
         super().__init__(
             f"{host}: the host agent {AGENT} is too old to {purpose}",
-            remedy=f"update it as a user with full sudo permissions: `{update}`",
+            remedy=advise("update it as a user with full sudo permissions: `{}`", update),
         )
 
 

@@ -27,6 +27,7 @@ from shardlift.hosts.protocol import Completed, Host, HostUnreachableError
 from shardlift.model import HostReport, Installed, Rehearsal
 from shardlift.model.host_report import PasswordSource
 from shardlift.text.printed import printable
+from shardlift.text.remedy import advise
 
 PART_BYTES = 16 * 1024**2  # as in shell/files.sh
 _REHEARSED_S = 660.0  # the agent waits 300 s for another one, unpacks a package, and gives up after 240 s
@@ -313,7 +314,7 @@ class HostAgent(MoveAgent):
             if seen.code:
                 raise DriverError(
                     f"{self.host.name}: the host agent is missing, and Shardlift cannot upload it: {put.stderr[-300:]}",
-                    remedy="let an administrator run the commands that `shardlift host sudoers` prints",
+                    remedy=advise("let an administrator run the commands that `shardlift host sudoers` prints"),
                 )
         if protocol := read_protocol(Answer(seen.stdout)):
             return (AGENT,), protocol

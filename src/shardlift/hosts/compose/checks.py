@@ -18,6 +18,7 @@ from shardlift.model import Finding, Severity
 from shardlift.model.access import ComposeNode
 from shardlift.model.containers import advise_mount
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise
 
 # OpenSearch's entrypoint writes these in each new container, together with the first one.
 _DEMO_FILES = re.compile(
@@ -54,7 +55,7 @@ async def check_node(services: Services, sources: Sources, node: ComposeNode, ve
     containers = await docker.list_services(service)
     running = [one for one in containers if one.status == "running" and one.is_active]
     if not containers:
-        yield block(service, "the service has no container", "Docker lists none", "run `docker compose up -d`")
+        yield block(service, "the service has no container", "Docker lists none", advise("run `docker compose up -d`"))
         return
     if len(running) > 1:
         yield block(service, "the service has several replicas", some([one.name for one in running]), "scale it to 1")
@@ -104,7 +105,7 @@ async def check_drift(services: Services, container: Container, version: str) ->
             service,
             "the service's tag now refers to a different image than the running one",
             f"{container.image} has moved since the container was created",
-            f"set its image to {split_image(container.image)[0]}:{version}, and run `docker compose up -d`",
+            advise("set its image to {}:{}, and run `docker compose up -d`", split_image(container.image)[0], version),
         )
     dry_run = docker.compose("--dry-run", "up", "--no-start", "--no-deps", "--no-build", "--pull", "never", service)
     output = await docker.run("sh", "-c", '"$@" 2>&1 || "$@"', "sh", *dry_run, action=f"check the files of {service}")
@@ -114,7 +115,7 @@ async def check_drift(services: Services, container: Container, version: str) ->
         service,
         "the Compose files differ from the running container",
         "`docker compose up -d` would recreate it",
-        "undo the edit, or apply it with `docker compose up -d`. Move variables from your shell into .env",
+        advise("undo the edit, or apply it with `docker compose up -d`. Move variables from your shell into .env"),
     )
 
 

@@ -22,6 +22,7 @@ from shardlift.hosts.compose.services import Services
 from shardlift.model import EngineKind
 from shardlift.text.log_cause import cause_in
 from shardlift.text.printed import command
+from shardlift.text.remedy import advise
 
 _NAMES = {
     EngineKind.ELASTICSEARCH: ("kibana", "kibana-oss", "kibana-wolfi"),
@@ -68,7 +69,7 @@ async def _wait_until_ready(services: Services, service: str, timeout_s: float) 
             problem = "has exited" if crashed else f"is not ready after {timeout_s:.0f} s"
             raise DriverError(
                 f"the nodes are running, but {service} {problem}{cause_in(await services.read_log(container, 40))}",
-                remedy=f"see `{command('docker logs {}', container.name)}`, fix the cause, then retry",
+                remedy=advise("see `{}`, fix the cause, then retry", command("docker logs {}", container.name)),
             )
         await asyncio.sleep(_POLL_S)
 

@@ -22,6 +22,7 @@ from shardlift.hosts.ssh.scripts import forget_script, run_script
 from shardlift.images.catalogue import Catalogue
 from shardlift.model import Image, Node, PluginSeen, Severity
 from shardlift.system.program import Ended
+from shardlift.text.remedy import advise
 
 _REVERT_STOP_S = 60.0
 
@@ -70,7 +71,8 @@ class ComposeDriver(ComposeInspection, Revertible):
         async for finding in checks.check_node(services, sources, place, version):
             if finding.severity is Severity.BLOCK and not (await services.state.read()).is_switched(place.service):
                 raise DriverError(
-                    f"{node.name}: {finding.reason} ({finding.evidence})", remedy=f"{finding.remedy}; then retry"
+                    f"{node.name}: {finding.reason} ({finding.evidence})",
+                    remedy=advise("{}; then retry", finding.remedy),
                 )
         if (plan := (await services.state.read()).find_plan(place.service)) is not None:
             await services.project.rewrite(apply=plan.edits, dry_run=True)

@@ -8,6 +8,7 @@ from difflib import SequenceMatcher, unified_diff
 
 from shardlift.errors import DriverError
 from shardlift.hosts.configuration.change import shown
+from shardlift.text.remedy import advise
 
 
 class EditConflictError(DriverError):
@@ -65,7 +66,7 @@ class FileEdit:
                 elif forward:
                     raise EditConflictError(
                         f"line {start + 1} of {self.file} was edited after Shardlift planned its change",
-                        remedy=f"set it back to `{shown(source[0]).strip()}`, then retry",
+                        remedy=advise("set it back to `{}`, then retry", shown(source[0]).strip()),
                     )
         joined = "".join(lines)
         return joined if text.endswith("\n") else joined.removesuffix(line_ending(text))

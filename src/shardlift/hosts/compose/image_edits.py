@@ -19,6 +19,7 @@ from shardlift.hosts.compose.compose_file import ComposeFile, Path
 from shardlift.hosts.compose.file_edit import File, FileEdit
 from shardlift.hosts.compose.project import Model, Project, Sources, find_file
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise
 
 IMAGE_OVERRIDE = "x-shardlift-image"
 _VENDOR = re.compile(
@@ -109,7 +110,9 @@ def plan_image_change(sources: Sources, service: str, old_version: str, new_vers
         elif not _VENDOR.fullmatch(repository):
             raise DriverError(
                 f"the service {service} uses {repository}, which is not a vendor's image, so its new tag is unknown",
-                remedy=f"add `{IMAGE_OVERRIDE}: IMAGE:TAG` to the service, with the image that has {new_version}",
+                remedy=advise(
+                    "add `{}: IMAGE:TAG` to the service, with the image that has {}", IMAGE_OVERRIDE, new_version
+                ),
             )
         values = [Value(("image",), image, new)]
     return ImageChange(tuple(values), tuple(_pin(sources, service, value) for value in values), builds)

@@ -21,6 +21,7 @@ from shardlift.hosts.compose.project import Project, find_file
 from shardlift.hosts.compose.state import State, StateFile
 from shardlift.hosts.protocol import Stopped
 from shardlift.model.access import ComposeNode
+from shardlift.text.remedy import advise
 
 _KILLED = 137
 
@@ -47,7 +48,8 @@ class Services:
     async def require(self, service: str) -> Container:
         if (container := await self.find(service)) is None:
             raise DriverError(
-                f"the service {service} has no container", remedy="create it with `docker compose up -d`, then retry"
+                f"the service {service} has no container",
+                remedy=advise("create it with `docker compose up -d`, then retry"),
             )
         return container
 

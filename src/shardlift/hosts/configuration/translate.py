@@ -15,6 +15,7 @@ from shardlift.hosts.configuration.change import Change
 from shardlift.hosts.configuration.yaml_settings import Edits, Setting, SettingsFile
 from shardlift.model import EngineKind, Version
 from shardlift.releases.removed_settings import removed_with
+from shardlift.text.remedy import advise
 
 # Elasticsearch 8 replaced these booleans by node.roles. Each line overrides the ones above it.
 _ROLE_FLAGS = {
@@ -91,7 +92,7 @@ def translate_settings(own: bytes, source: Release, target: Release) -> Change:
         raise DriverError(
             f"{file.name} does not set {_SECURITY}, and {target} switches security on and then requires TLS between "
             "nodes",
-            remedy=f"add `{_SECURITY}: false`, or set up TLS and add `{_SECURITY}: true`; then retry",
+            remedy=advise("add `{}: false`, or set up TLS and add `{}: true`; then retry", _SECURITY, _SECURITY),
         )
     return _translated(own, file, target, Edits(), [])
 

@@ -21,6 +21,7 @@ from pathlib import Path
 
 from shardlift.errors import DriverError
 from shardlift.text.printed import command
+from shardlift.text.remedy import advise
 
 _DEPTH_MAX = 64
 _COPY = ".shardlift-copy"
@@ -84,7 +85,7 @@ def remove(path: Path, *, ignore_errors: bool = False) -> None:
         if not ignore_errors:
             raise DriverError(
                 f"Shardlift cannot delete {path}: its folders are nested more deeply than any engine does it",
-                remedy=f"run `{command('rm -rf {}', path)}`, then retry",
+                remedy=advise("run `{}`, then retry", command("rm -rf {}", path)),
             ) from None
 
 

@@ -22,6 +22,7 @@ from shardlift.errors import DriverError, UsageError
 from shardlift.hosts.local import guarded
 from shardlift.hosts.local.layout import NodePaths
 from shardlift.text.printed import command
+from shardlift.text.remedy import advise
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,8 +61,10 @@ class NodeUser:
             verb, right = ("enter", "o+x") if blocked.is_dir() else ("read", "o+rX")
             raise DriverError(
                 f"the user {self.name} cannot reach {what} {path}: it may not {verb} {blocked}",
-                remedy=f"run `{command('chmod {} {}', right, blocked)}`, or move SHARDLIFT_HOME, or set "
-                "SHARDLIFT_NODE_USER to another user",
+                remedy=advise(
+                    "run `{}`, or move SHARDLIFT_HOME, or set SHARDLIFT_NODE_USER to another user",
+                    command("chmod {} {}", right, blocked),
+                ),
             )
 
     def _allowed(self, entry: os.stat_result, other_bit: int) -> bool:
@@ -194,14 +197,14 @@ class SystemUsers:
             pid = running[0].pid
             raise DriverError(
                 f"the system user {name} of the deleted cluster still runs process {pid}",
-                remedy=f"`{command('ps -fp {}', pid)}` shows it; once it has ended, delete the cluster again",
+                remedy=advise("`{}` shows it; once it has ended, delete the cluster again", command("ps -fp {}", pid)),
             )
         with self._alone():
             output = self._run("userdel", "--force", name)
         if find_user(name) is not None:
             raise DriverError(
                 f"Shardlift cannot delete the system user {name}: {output}",
-                remedy=f"run `{command('userdel {}', name)}`",
+                remedy=advise("run `{}`", command("userdel {}", name)),
             )
 
     def _alone(self) -> AbstractContextManager[object]:

@@ -8,6 +8,7 @@ from shardlift.hosts.agent.moves import Footprint, PathSeen, Place, Row, SpareSe
 from shardlift.model import Finding, Severity
 from shardlift.text.printed import command, named, printable
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise, get_commands
 
 RULE = "spare_host_fits"
 _PACKAGED_MAP_COUNT = 262_144  # each package of the vendors sets at least this
@@ -15,11 +16,27 @@ _SHARED = ("nfs", "cifs", "smb", "ceph", "fuse.", "glusterfs", "lustre", "gpfs",
 
 
 def blocks(host: str, reason: str, evidence: str, remedy: str) -> Finding:
-    return Finding(RULE, Severity.BLOCK, host, printable(reason), printable(evidence), printable(remedy))
+    return Finding(
+        RULE,
+        Severity.BLOCK,
+        host,
+        printable(reason),
+        printable(evidence),
+        printable(remedy),
+        commands=get_commands(remedy),
+    )
 
 
 def warns(host: str, reason: str, evidence: str, remedy: str) -> Finding:
-    return Finding(RULE, Severity.WARN, host, printable(reason), printable(evidence), printable(remedy))
+    return Finding(
+        RULE,
+        Severity.WARN,
+        host,
+        printable(reason),
+        printable(evidence),
+        printable(remedy),
+        commands=get_commands(remedy),
+    )
 
 
 def questions(old: Footprint) -> Iterator[Row]:
@@ -60,7 +77,7 @@ def _folder(node: str, host: str, user: str, place: Place, found: PathSeen) -> I
     path, used = place.path, f"{node} uses {place.path}"
     if found.state == "closed":
         opens = command("chmod o+x {}", found.last)
-        yield blocks(host, f"the user {user} cannot enter {found.last}", used, f"run `{opens}` on {host}")
+        yield blocks(host, f"the user {user} cannot enter {found.last}", used, advise("run `{}` on {}", opens, host))
     elif place.kind == "repo" and place.mount != "/" and (found.mount == "/" or found.state in {"missing", "locked"}):
         absent = found.state in {"missing", "locked"}
         yield (blocks if absent or place.system.startswith(_SHARED) else warns)(
@@ -74,7 +91,7 @@ def _folder(node: str, host: str, user: str, place: Place, found: PathSeen) -> I
         if place.kind == "repo":  # other hosts write there, too
             remedy = f"mount it for writing, and give {user} the same uid as on the other hosts"
         else:
-            remedy = f"create the user {user} on {host} if it is missing, and run `{gives}`"
+            remedy = advise("create the user {} on {} if it is missing, and run `{}`", user, host, gives)
         yield blocks(host, f"the user {user} cannot write to {path}", used, remedy)
     elif place.kind == "data" and found.filled:
         yield blocks(host, f"the data folder {path} is not empty", used, "see whose data these are, and move them away")

@@ -16,6 +16,7 @@ from shardlift.hosts.protocol import Completed, HostUnreachableError
 from shardlift.model import SshLogin
 from shardlift.system.program import one_line
 from shardlift.text.printed import command
+from shardlift.text.remedy import advise
 
 if TYPE_CHECKING:
     from shardlift.hosts.ssh.ssh_connection import Connections
@@ -43,7 +44,7 @@ _FORBIDDEN = re.compile(
     re.MULTILINE,
 )
 _NEEDS_TERMINAL = re.compile(r"^sudo: sorry, you must have a tty", re.MULTILINE)
-_SUDOERS = "run `shardlift host sudoers`, and install the line that it prints on every host"
+_SUDOERS = advise("run `shardlift host sudoers`, and install the line that it prints on every host")
 
 
 class SshHosts:
@@ -102,7 +103,7 @@ class _SudoPassword:
                 if done.code:
                     self._refusal = DriverError(
                         f"sudo on {host.name} does not accept the password that Shardlift has",
-                        remedy=f"correct it, or do without: {_SUDOERS}",
+                        remedy=advise("correct it, or do without: {}", _SUDOERS),
                     )
                     raise self._refusal
                 self._accepted.add(host.name)
@@ -161,7 +162,7 @@ class SshHost:
             line = command("Defaults:{} !requiretty", await self._connections.user(self.name))
             raise DriverError(
                 f"sudo on {self.name} requires a terminal (requiretty), and Shardlift has none",
-                remedy=f"run `visudo -f /etc/sudoers.d/shardlift-tty` there, and add `{line}`",
+                remedy=advise("run `visudo -f /etc/sudoers.d/shardlift-tty` there, and add `{}`", line),
             )
         if done.code == 1 and (said := _FORBIDDEN.search(done.stderr)):
             raise DriverError(f"sudo on {self.name} refuses a command: {said[0]}", remedy=_SUDOERS)

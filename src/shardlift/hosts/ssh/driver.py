@@ -21,6 +21,7 @@ from shardlift.hosts.ssh.units import Units
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import Access, Finding, ForcedZones, InstanceType, NewHost, Node, Severity
+from shardlift.text.remedy import advise, join_remedies
 
 _PAUSE_S = 2.0
 _WITHOUT_DATA = (InstanceType.MASTER, InstanceType.CLIENT)
@@ -132,7 +133,7 @@ class RemoteHosts(Units, Machines):
         if blocking := [one for one in found if one.severity is Severity.BLOCK]:  # they say more than the engine
             raise DriverError(
                 f"{node.name} cannot move to {host.name}: {'; '.join(f'{x.reason} ({x.evidence})' for x in blocking)}",
-                remedy=f"{'; '.join(one.remedy for one in blocking)}; then retry",
+                remedy=advise("{}; then retry", join_remedies("; ", (one.remedy for one in blocking))),
             )
         if rehearsal.starts is False:
             raise DriverError(

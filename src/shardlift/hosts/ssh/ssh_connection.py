@@ -26,6 +26,7 @@ from shardlift.errors import DriverError
 from shardlift.hosts.protocol import Completed, HostUnreachableError
 from shardlift.hosts.ssh.ssh_config import for_asyncssh
 from shardlift.text.printed import command
+from shardlift.text.remedy import advise
 
 _STDOUT_MAX = 4 * 2**20
 _STDERR_KEPT = _GREETING_MAX = 64 * 2**10
@@ -364,15 +365,16 @@ class _Setup:
         if key is None:  # revoked, or a certificate that is not valid
             return DriverError(
                 f"Shardlift does not trust the host key of {host}: {reason}",
-                remedy=f"find out why with `{by_hand}`, then retry",
+                remedy=advise("find out why with `{}`, then retry", by_hand),
             )
         shown = f"{key.algorithm.decode()} {key.get_fingerprint()}"
         if os.devnull in str(self.found.config.get("UserKnownHostsFile")):  # then ssh records no key
             scan = shlex.join(["ssh-keyscan", "-p", str(self.found.port), self.found.host])
             by_hand = f"{scan} >>~/.ssh/known_hosts"
-        compare = (
-            f"run `{by_hand}` as Shardlift's user. Accept the key only if the host itself shows this fingerprint: "
-            f"`ssh-keyscan localhost | ssh-keygen -lf -`"
+        compare = advise(
+            "run `{}` as Shardlift's user. Accept the key only if the host itself shows this fingerprint: "
+            "`ssh-keyscan localhost | ssh-keygen -lf -`",
+            by_hand,
         )
         name = self.found.host_key_alias or self.found.host
         if self.found.port != asyncssh.DEFAULT_PORT and not self.found.host_key_alias:
@@ -382,18 +384,24 @@ class _Setup:
                 return DriverError(
                     f"the host key of {host} has changed: it is now {shown}, and {file} has another one. Perhaps "
                     f"another machine answers in its place",
-                    remedy=f"find out why. If someone installed the host again, run "
-                    f"`{command('ssh-keygen -R {} -f {}', name, file)}`. Then {compare}",
+                    remedy=advise(
+                        "find out why. If someone installed the host again, run `{}`. Then {}",
+                        command("ssh-keygen -R {} -f {}", name, file),
+                        compare,
+                    ),
                 )
         return DriverError(f"the host key of {host} is not known: {shown}", remedy=compare)
 
     def _refused_login(self) -> DriverError:
-        remedy = f"make `{self._by_hand()}` work without a question for Shardlift's user, then retry"
+        remedy = advise("make `{}` work without a question for Shardlift's user, then retry", self._by_hand())
         keys = self.options.get("client_keys") or map(str, _expanded("~/.ssh").glob("id_*"))
         for key in filter(_has_passphrase, keys):
-            remedy = (
-                f"the key {key} has a passphrase. Run `{command('ssh-add {}', key)}`, and start Shardlift with the "
-                f"same SSH_AUTH_SOCK. If that does not help, {remedy}"
+            remedy = advise(
+                "the key {} has a passphrase. Run `{}`, and start Shardlift with the same SSH_AUTH_SOCK. If that "
+                "does not help, {}",
+                key,
+                command("ssh-add {}", key),
+                remedy,
             )
             break
         return DriverError(f"{self.to.host} refuses the SSH login of {self.found.username}", remedy=remedy)

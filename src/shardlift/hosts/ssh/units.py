@@ -31,6 +31,7 @@ from shardlift.images.archive import digest, is_gzip
 from shardlift.images.catalogue import Catalogue
 from shardlift.images.store import ImageStore
 from shardlift.model import EngineKind, HostReport, Image, Node, Rehearsal, Version
+from shardlift.text.remedy import advise
 
 _BEGUN_S = 20.0  # from the request to start until systemd has a process
 _PREPARED_S = 900.0  # the same, while commands of ExecStartPre= run
@@ -250,7 +251,7 @@ class Units(AgentKeeper, Revertible):
             if look.state is UnitState.FAILED or now_s() > begun_s + (_PREPARED_S if prepares else _BEGUN_S):
                 raise DriverError(
                     f"{unit} does not start on {node.name}: systemd reports {look.state}, {look.result}",
-                    remedy=f"run `journalctl -u {unit}` there, remove the cause, then retry",
+                    remedy=advise("run `journalctl -u {}` there, remove the cause, then retry", unit),
                 )
             await asyncio.sleep(LOOK_S)
 
@@ -406,7 +407,9 @@ class Units(AgentKeeper, Revertible):
             if self._images.extras.find(f"{package}:{version}", kind) is None:
                 raise DriverError(
                     f"no package source of this host has {package} {version}, which it runs now",
-                    remedy=f"add the source of that version, or give Shardlift its {kind}: `shardlift image add FILE`",
+                    remedy=advise(
+                        "add the source of that version, or give Shardlift its {}: `shardlift image add FILE`", kind
+                    ),
                 )
 
     async def keep_release(self, node: Node, *, key: str) -> None:
@@ -455,7 +458,7 @@ class Units(AgentKeeper, Revertible):
         if node.name not in self._units:
             raise DriverError(
                 f"Shardlift does not know the systemd unit of {node.name}",
-                remedy="run `shardlift cluster adopt` again, with --ssh",
+                remedy=advise("run `shardlift cluster adopt` again, with --ssh"),
             )
         return self._units[node.name]
 

@@ -12,7 +12,9 @@ from shardlift.planning.allocation.deciders import objections
 from shardlift.planning.allocation.state import Copy, Place, State
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.safety import last_copies
+from shardlift.text.printed import request
 from shardlift.text.readable import counted
+from shardlift.text.remedy import advise
 
 RULE = "drain_can_end"
 _FINDINGS_MAX = 20
@@ -240,6 +242,6 @@ def not_asked_finding(rule_input: RuleInput, reason: str) -> Finding:
         rule_input.cluster.name,
         reason="the engine did not say whether it would accept the first moves",
         evidence=reason,
-        remedy="once POST _cluster/reroute?dry_run=true answers, try again",
+        remedy=advise("once {} answers, try again", request("POST _cluster/reroute?dry_run=true")),
         rule=RULE,
     )

@@ -10,6 +10,7 @@ from shardlift.planning.advice.data_paths import BOOTSTRAP, set_aside_instructio
 from shardlift.releases.built_in import is_built_in
 from shardlift.releases.packages import is_packaged, product_at, unit_of, vendor_package
 from shardlift.text.printed import command, named
+from shardlift.text.remedy import advise, join_remedies
 
 # Plugins of the engine's makers, which have one file for each release.
 _PLUGIN = re.compile(r"(analysis|discovery|ingest|mapper|repository|store)-[a-z0-9-]+")
@@ -47,12 +48,17 @@ def before_downtime(node: NodeSeen, image: Image) -> tuple[str, str]:
 def downtime_instruction(node: NodeSeen | None, image: Image) -> str:
     """Return `instruction` for an upgrade in which all nodes stop together."""
     if node is None or (commands := upgrade_commands(node, image)) is None:
-        return f"{instruction(node, image)}. {_TOGETHER}"
+        return advise("{}. {}", instruction(node, image), _TOGETHER)
     download, stop = before_downtime(node, image)
     source = f"first add {needed} unless the host has it; then " if (needed := new_source(node, image)) else ""
-    return (
-        f"{source}run `{download}`, and download on all other hosts, too. Then run `{stop}`. {_TOGETHER}. "
-        f"Then run `{commands}`{_ZYPPER if node.installed_as == 'rpm' else ''}"
+    return advise(
+        "{}run `{}`, and download on all other hosts, too. Then run `{}`. {}. Then run `{}`{}",
+        source,
+        download,
+        stop,
+        _TOGETHER,
+        commands,
+        _ZYPPER if node.installed_as == "rpm" else "",
     )
 
 
@@ -71,7 +77,7 @@ def saved_files(engine: EngineKind, new: Version) -> tuple[str, tuple[str, ...]]
 def instruction(node: NodeSeen | None, image: Image, *, canary: bool = False, stopped: bool = False) -> str:
     """Return what to do on the host, as the rest of a sentence such as `on data-3, ...`. `stopped`: the node is."""
     if canary and (node is None or not has_line(node, image)):
-        return f"first copy the configuration folder, which a rejection would need; then {_what(node, image)}"
+        return advise("first copy the configuration folder, which a rejection would need; then {}", _what(node, image))
     return _what(node, image, canary=canary, stopped=stopped)
 
 
@@ -83,7 +89,7 @@ def _what(node: NodeSeen | None, image: Image, *, canary: bool = False, stopped:
         )
     if (commands := upgrade_commands(node, image, canary=canary)) is not None:
         source = f"first add {needed} unless the host has it; then " if (needed := new_source(node, image)) else ""
-        return f"{source}run `{commands}`{_ZYPPER if node.installed_as == 'rpm' else ''}"
+        return advise("{}run `{}`{}", source, commands, _ZYPPER if node.installed_as == "rpm" else "")
     if other := _of_another_package(node, image):
         return other
     if node.engine is not image.engine:
@@ -130,8 +136,10 @@ def restart_instruction(node: NodeSeen | None, policy: Policy) -> str:
     def systemctl(verb: str) -> str:
         if node is None or unit is None:
             return f"{verb} the node"
-        run = f"run `{command('sudo systemctl {} {}', verb, unit)}`"
-        return run if is_packaged(node) else f"{run} (or {verb} its container)"  # a product looks the same in both
+        run = advise("run `{}`", command("sudo systemctl {} {}", verb, unit))
+        return (
+            run if is_packaged(node) else advise("{} (or {} its container)", run, verb)
+        )  # a product looks the same in both
 
     if not (policy.script or policy.reboot or policy.downtime):
         return systemctl("restart")
@@ -143,7 +151,7 @@ def restart_instruction(node: NodeSeen | None, policy: Policy) -> str:
     parts.append(
         "reboot the host, and start the node unless it starts by itself" if policy.reboot else systemctl("start")
     )
-    return ", then ".join(parts)
+    return join_remedies(", then ", parts)
 
 
 def replacement_instruction(node: NodeSeen | None, image: Image, plan: NodePlan, data: str) -> str:

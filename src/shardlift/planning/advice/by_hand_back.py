@@ -13,6 +13,7 @@ from shardlift.planning.advice.data_paths import (
     set_aside_instruction,
 )
 from shardlift.text.printed import command
+from shardlift.text.remedy import advise
 
 _BOOTSTRAP_LINE = "^[^#]*initial_(master|cluster_manager)_nodes"
 
@@ -21,9 +22,14 @@ def rejection_instruction(node: NodeSeen | None, old: Image, data: str) -> str:
     """Return what to do on the host, as `instruction` does. `data`: the node's data paths, separated by commas."""
     if node is not None and has_line(node, old) and (paths := printable_paths(data)):
         line = _commands(node, old, paths)
-        return (
-            f"first remove {BOOTSTRAP} from /etc/{old.engine}/{old.engine}.yml, if it is there; then run `{line}`. "
-            f"Later you can delete the {ASIDE}* directory in each data path"
+        return advise(
+            "first remove {} from /etc/{}/{}.yml, if it is there; then run `{}`. Later you can delete the {}* "
+            "directory in each data path",
+            BOOTSTRAP,
+            old.engine,
+            old.engine,
+            line,
+            ASIDE,
         )
     return (
         f"download {old.reference} with its plugins, and copy the current configuration directory. Then "

@@ -12,6 +12,7 @@ from urllib.parse import quote
 from shardlift.model import ClusterSettings, IndexSeen
 from shardlift.text.printed import request
 from shardlift.text.readable import counted
+from shardlift.text.remedy import advise
 
 _LAYERS = ("persistent", "transient")
 _PATH_MAX = 2000  # the engines read 4 kB of a request's first line
@@ -65,7 +66,7 @@ def _change(names: Sequence[str], values: Mapping[str, str | int | None]) -> str
 def change_indices(names: Sequence[str], values: Mapping[str, str | int | None]) -> str:
     """Return one request for all these indices, or for as many as fit into one."""
     first, *others = islice(each_change(names, values), 2)
-    return f"{first} (the next check has the request for the other indices)" if others else first
+    return advise("{} (the next check has the request for the other indices)", first) if others else first
 
 
 def keep_replicas(index: IndexSeen, replicas: int) -> str:
@@ -81,9 +82,9 @@ def drop_replicas(index: IndexSeen, replicas: int) -> str:
     lost = f"all but {counted(replicas, 'replica')} of each shard" if replicas else "all replicas"
     when = " while they have no node" if index.expands else ""
     risk = "" if replicas else ": one broken disk then loses data"
-    return f"{keep_replicas(index, replicas)}, which deletes {lost}{when}{risk}"
+    return advise("{}, which deletes {}{}{}", keep_replicas(index, replicas), lost, when, risk)
 
 
 def delete_index(name: str) -> str:
     """Return the request that deletes an index, and what it costs."""
-    return f"{request('DELETE {}', name)}, which deletes all its documents"
+    return advise("{}, which deletes all its documents", request("DELETE {}", name))

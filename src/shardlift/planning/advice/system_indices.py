@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from shardlift.model import EngineKind, IndexSeen, Observation, Version
+from shardlift.text.printed import request
+from shardlift.text.remedy import advise
 
 # Older releases do not mark them in the cluster state.
 _ELASTIC_SECURITY, _PLUGIN_SECURITY = ".security", ".opendistro_security"
@@ -22,12 +24,19 @@ def rebuild_by_engine(index: IndexSeen, seen: Observation) -> str:
     """Return how a system index that is too old for the target becomes a new one."""
     oldest = min(seen.nodes, key=lambda node: node.release)
     if index.name.startswith(_PLUGIN_SECURITY):
-        return (
+        return advise(
             "save users and roles with `securityadmin.sh -backup FOLDER`, and check the files; only then "
-            "`securityadmin.sh -dci`, which deletes them all, so that nobody can log in until "
-            "`securityadmin.sh -cd FOLDER` has loaded them"
+            "`securityadmin.sh -dci`, which deletes them all, so that nobody can log in until `securityadmin.sh"
+            " -cd FOLDER` has loaded them"
         )
     if oldest.engine is EngineKind.OPENSEARCH:
         return "only its plugin knows how to rebuild it: follow the manual of that plugin"
-    migrate = "POST _migration/system_features, then wait until GET _migration/system_features shows no more to do"
-    return migrate if oldest.version >= _FIRST_MIGRATION else f"upgrade to Elasticsearch 7.17 first; there, {migrate}"
+    migrate = advise(
+        "{}, then wait until GET _migration/system_features shows no more to do",
+        request("POST _migration/system_features"),
+    )
+    return (
+        migrate
+        if oldest.version >= _FIRST_MIGRATION
+        else advise("upgrade to Elasticsearch 7.17 first; there, {}", migrate)
+    )

@@ -11,6 +11,7 @@ from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.releases.removed_settings import RemovedSetting, removed_in
 from shardlift.text.printed import request
 from shardlift.text.readable import release_name, some
+from shardlift.text.remedy import advise
 
 ARCHIVED = "archived."
 _SECRET = re.compile("password|passphrase|secret|token", re.IGNORECASE)
@@ -38,14 +39,16 @@ def no_archived_settings(rule_input: RuleInput) -> Iterator[Finding]:
             reason=f"{target} does not support these cluster settings"
             + (", so Shardlift will remove them and record their values" if rule_input.cluster.id else ""),
             evidence=_describe_all(rule_input, own),
-            remedy=f"before the upgrade, {removal(settings, own)}",
+            remedy=advise("before the upgrade, {}", removal(settings, own)),
         )
     # Without an id, the cluster was checked by URL, and may be upgraded without Shardlift.
     if not rule_input.cluster.id and (others := [key for key in dropped if key not in own]):
         yield warns(
             reason=f"{target} archives these cluster settings, and then rejects every settings update",
             evidence=_describe_all(rule_input, others),
-            remedy=f"Shardlift removes them; if you upgrade without it, send {remove_all_archived()} afterwards",
+            remedy=advise(
+                "Shardlift removes them; if you upgrade without it, send {} afterwards", remove_all_archived()
+            ),
         )
 
 
@@ -88,4 +91,4 @@ def archived_removal(settings: ClusterSettings) -> str:
     layers = tuple(
         name for name in ("persistent", "transient") if not settings.layer(name).keys().isdisjoint(settings.archived)
     )
-    return f"note their values (GET _cluster/settings), then {remove_all_archived(layers)}"
+    return advise("note their values (GET _cluster/settings), then {}", remove_all_archived(layers))

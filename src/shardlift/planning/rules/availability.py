@@ -23,6 +23,7 @@ from shardlift.planning.safety import (
 )
 from shardlift.text.printed import named, request
 from shardlift.text.readable import counted, some
+from shardlift.text.remedy import advise, join_remedies
 
 # The CSS contract: fewer data nodes than this cannot be upgraded through it (CSS.0074), because it empties each node.
 _DATA_NODES_MIN = 3
@@ -111,7 +112,7 @@ def not_leaving(rule_input: RuleInput) -> Iterator[Finding]:
                 node.name,
                 reason="another operation has announced that the node will shut down",
                 evidence="GET _nodes/shutdown lists it",
-                remedy=f"wait until that operation ends, then {ended}, and try again",
+                remedy=advise("wait until that operation ends, then {}, and try again", ended),
             )
     member = None if rule_input.node is None else rule_input.seen.node(rule_input.node.name)
     if member is None:
@@ -258,7 +259,7 @@ def writes_go_on(rule_input: RuleInput) -> Iterator[Finding]:
             some(waiting),
             reason="writes to these indices fail while a node is away, because they wait for all copies",
             evidence=f"{_ACTIVE} of {waiting[0]} needs each copy",
-            remedy=f"{change_indices(waiting, {_ACTIVE: None})} until the task is done",
+            remedy=advise("{} until the task is done", change_indices(waiting, {_ACTIVE: None})),
         )
 
 
@@ -279,7 +280,10 @@ def only_copies(node: str, alone: list[str], indices: Iterable[IndexSeen] = (), 
         node,
         reason=f"{counted(len(alone), 'shard has', 'shards have')} no other started copy",
         evidence=some(alone),
-        remedy=f"{' and '.join(requests) or 'let each of them have a replica on another node'}, and wait for green"
+        remedy=advise(
+            "{}, and wait for green",
+            join_remedies(" and ", requests) or "let each of them have a replica on another node",
+        )
         + other,
         rule="last_started_copy",
     )

@@ -13,6 +13,7 @@ from shardlift.model.finding import FindingTag
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.text.printed import command, named, request
 from shardlift.text.readable import counted, some
+from shardlift.text.remedy import advise
 
 _BACKUP_AGE_MAX = timedelta(days=2)
 _CLOSED_SHARDS = Version(7, 2, 0)  # before, a snapshot with a closed index fails
@@ -52,7 +53,7 @@ def snapshot_needed(rule_input: RuleInput, without: str) -> Iterator[Finding]:
             some(missing),
             reason=f"{counted(len(missing), 'index is', 'indices are')} in no successful snapshot",
             evidence=_why_missing(seen, missing),
-            remedy=f"{_take(rule_input)}{without and f', or {without}'}",
+            remedy=advise("{}{}", _take(rule_input), without and f", or {without}"),
             tag=FindingTag.SNAPSHOT_POSSIBLE if _has_own_repository(rule_input) else None,
         )
     stale = {
@@ -85,7 +86,7 @@ def snapshot_needed(rule_input: RuleInput, without: str) -> Iterator[Finding]:
 
 def rotation_remedy(cluster: str) -> str:
     """Return how to get a restorable snapshot after a rollback."""
-    return f"run `{command('shardlift snapshot rotate {}', cluster)}`, then take a new snapshot"
+    return advise("run `{}`, then take a new snapshot", command("shardlift snapshot rotate {}", cluster))
 
 
 def snapshot_option(rule_input: RuleInput) -> str:
@@ -104,7 +105,7 @@ def way_back_permitted(rule_input: RuleInput) -> Iterator[Finding]:
         yield warns(
             reason="the login lacks rights for restores and rollbacks",
             evidence=f"it lacks {some(lacking)}",
-            remedy=f"give it the roles that `{role}` prints",
+            remedy=advise("give it the roles that `{}` prints", role),
         )
 
 
@@ -134,11 +135,11 @@ def _take(rule_input: RuleInput) -> str:
     cluster, seen = rule_input.cluster, rule_input.seen
     working = [one for one in seen.repositories if not (one.read_only or one.problem or one.unsafe)]
     if _has_own_repository(rule_input):
-        return f"run `{command('shardlift snapshot create {}', cluster.name)}`"
+        return advise("run `{}`", command("shardlift snapshot create {}", cluster.name))
     if not working and any(one.unsafe for one in seen.repositories):
         return rotation_remedy(cluster.name)
     if not working:
-        return "register a repository that works (`shardlift docs snapshots`), and take a snapshot"
+        return advise("register a repository that works (`shardlift docs snapshots`), and take a snapshot")
     used = Counter(one.repository for one in seen.backups.values())
     old = any(node.engine is EngineKind.ELASTICSEARCH and node.version < _CLOSED_SHARDS for node in seen.nodes)
     take = request(
@@ -147,4 +148,4 @@ def _take(rule_input: RuleInput) -> str:
         f"snapshot-{seen.at:%Y%m%d-%H%M%S}",
         body={"indices": "*", "expand_wildcards": "open" if old else "all"},
     )
-    return f"take one with `{take}`"
+    return advise("take one with `{}`", take)

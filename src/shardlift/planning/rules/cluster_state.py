@@ -11,6 +11,7 @@ from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.planning.rules.unassigned import left_behind, unexplained_unassigned, waits_for_node
 from shardlift.text.printed import request
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise
 
 # Limits of the CSS load check, as its user guide gives them.
 _SEARCH_QUEUE_MAX = 1000
@@ -78,7 +79,7 @@ def _surplus_replicas(seen: Observation, name: str) -> str:
     (replicas,) = placed
     if not 0 <= replicas < index.replicas:
         return ""
-    return f", or {keep_replicas(index, replicas)}, which keeps each copy that is started"
+    return advise(", or {}, which keeps each copy that is started", keep_replicas(index, replicas))
 
 
 def _unexplained(rule_input: RuleInput) -> list[ShardCopy]:

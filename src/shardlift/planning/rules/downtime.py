@@ -16,6 +16,7 @@ from shardlift.planning.rules.rule_input import RuleInput, blocks, put_settings,
 from shardlift.planning.safety import can_roll
 from shardlift.releases.removed_settings import removed_in
 from shardlift.text.readable import counted, some
+from shardlift.text.remedy import advise
 
 _HARMLESS = {ALLOCATION_ENABLE: "all", **dict.fromkeys(READ_ONLY, "false")}
 _TOO_SMALL = frozenset({"data_nodes_minimum", "master_quorum", "last_started_copy", RULE})
@@ -42,7 +43,9 @@ def with_downtime_offer(rule_input: RuleInput, findings: tuple[Finding, ...]) ->
     first = next((one for one in findings if one.severity is Severity.BLOCK and one.rule in _TOO_SMALL), None)
     if first is None or not needs_downtime(rule_input):
         return findings
-    offer = replace(first, remedy=f"{first.remedy}; or {_offer(rule_input)}", tag=FindingTag.DOWNTIME_POSSIBLE)
+    offer = replace(
+        first, remedy=advise("{}; or {}", first.remedy, _offer(rule_input)), tag=FindingTag.DOWNTIME_POSSIBLE
+    )
     return tuple(offer if one is first else one for one in findings)
 
 
@@ -83,7 +86,7 @@ def all_nodes_stop(rule_input: RuleInput) -> Iterator[Finding]:
                 member.name,
                 reason="Shardlift does not know this node, so it would go on while all others stop",
                 evidence=f"it runs {member.engine} {member.version} at {member.address}",
-                remedy=f"adopt the cluster again with `{adopt}`; or stop the node if nobody needs it",
+                remedy=advise("adopt the cluster again with `{}`; or stop the node if nobody needs it", adopt),
             )
 
 

@@ -16,6 +16,7 @@ from shardlift.releases.built_in import is_built_in
 from shardlift.releases.dates import releases
 from shardlift.text.printed import command, request
 from shardlift.text.readable import release_name, some
+from shardlift.text.remedy import advise
 
 _REHEARSED = {  # how to report the answer, the reason, and the remedy
     "fails": (
@@ -63,7 +64,7 @@ def target_differs(rule_input: RuleInput) -> Iterator[Finding]:
         yield blocks(
             reason="all nodes already run the target image",
             evidence=f"they run {release_name(rule_input.image.reference)}",
-            remedy="choose another image (`shardlift image list`)",
+            remedy=advise("choose another image (`shardlift image list`)"),
         )
 
 
@@ -82,10 +83,12 @@ def version_hop_allowed(rule_input: RuleInput) -> Iterator[Finding]:
                 reason=f"{release_name(f'{engine}:{version}')} cannot go to {release_name(rule_input.image.reference)} "
                 f"in one {'upgrade' if rule_input.downtime else 'rolling upgrade'}",
                 evidence=reason,
-                remedy=f"choose a newer version (`shardlift image list`); to go back, {_way_back(rule_input)}"
+                remedy=advise("choose a newer version (`shardlift image list`); to go back, {}", _way_back(rule_input))
                 if back
-                else "run `shardlift upgrade CLUSTER --to IMAGE`, which finds an upgrade path with several hops; "
-                "or choose another target (`shardlift image list`)",
+                else advise(
+                    "run `shardlift upgrade CLUSTER --to IMAGE`, which finds an upgrade path with several hops; or "
+                    "choose another target (`shardlift image list`)"
+                ),
             )
 
     yield from _unknown_release(rule_input)
@@ -126,7 +129,9 @@ def _way_back(rule_input: RuleInput) -> str:
     cluster = rule_input.cluster
     if cluster.kept is None:
         return "restore an earlier snapshot into a new cluster"
-    return f"run `{command('shardlift task rollback {}', cluster.name)}`, which deletes all writes since the upgrade"
+    return advise(
+        "run `{}`, which deletes all writes since the upgrade", command("shardlift task rollback {}", cluster.name)
+    )
 
 
 def _third_version(rule_input: RuleInput, running: set[Version]) -> Iterator[Finding]:
@@ -166,15 +171,15 @@ def _rebuild(rule_input: RuleInput, index: IndexSeen) -> str:
         return rebuild_by_engine(index, rule_input.seen)
     how = command("shardlift reindex {} --for {}", cluster.name, rule_input.image.reference)
     ways = (
-        f"rebuild all old indices with `{how}`"
+        advise("rebuild all old indices with `{}`", how)
         if cluster.id
-        else "reindex it into a new index; Shardlift can do that after `shardlift cluster adopt NAME URL`"
+        else advise("reindex it into a new index; Shardlift can do that after `shardlift cluster adopt NAME URL`")
     )
     if is_system(index):
         return ways
     if opens_read_only(rule_input.image, index):
-        ways += f"; or {request('PUT {}/_block/write', name)}, if nobody writes to it any more"
-    return f"{ways}; or {delete_index(name)}"
+        ways += advise("; or {}, if nobody writes to it any more", request("PUT {}/_block/write", name))
+    return advise("{}; or {}", ways, delete_index(name))
 
 
 def java_available(rule_input: RuleInput) -> Iterator[Finding]:
@@ -209,7 +214,7 @@ def plugins_available(rule_input: RuleInput) -> Iterator[Finding]:
                 node.name,
                 reason="the target image lacks plugins that the node uses",
                 evidence=", ".join(missing),
-                remedy="add an image that has them (`shardlift image add`), or remove them from the cluster",
+                remedy=advise("add an image that has them (`shardlift image add`), or remove them from the cluster"),
             )
 
 
@@ -324,8 +329,10 @@ def _package_obtainable(name: str, host: HostReport, image: Image) -> Iterator[F
             name,
             reason="the package source of the host no longer has the present version, so the node could not go back",
             evidence=f"{host.installed.version} is missing; it has {', '.join(host.offered[-5:])}",
-            remedy="give that package to Shardlift (`shardlift image add FILE`), or accept that a node that fails "
-            "needs a repair",
+            remedy=advise(
+                "give that package to Shardlift (`shardlift image add FILE`), or accept that a node that fails "
+                "needs a repair"
+            ),
             tag=FindingTag.NO_OLD_PACKAGE,
         )
 
@@ -336,14 +343,18 @@ def _unobtainable(name: str, host: HostReport, image: Image) -> Finding:
             name,
             reason="the host cannot read its package source",
             evidence=host.source_problem,
-            remedy="repair the source; or give the package to Shardlift, which sends it: `shardlift image add FILE`",
+            remedy=advise(
+                "repair the source; or give the package to Shardlift, which sends it: `shardlift image add FILE`"
+            ),
         )
     return blocks(
         name,
         reason=f"the package source of the host does not have {image.reference}",
         evidence=f"it has {', '.join(host.offered[-5:]) or 'no version'}",
-        remedy="add the vendor's source for this release; or give the package to Shardlift, which sends it: "
-        "`shardlift image add FILE`",
+        remedy=advise(
+            "add the vendor's source for this release; or give the package to Shardlift, which sends it: "
+            "`shardlift image add FILE`"
+        ),
     )
 
 
@@ -354,7 +365,7 @@ def _plugins_obtainable(name: str, host: HostReport, image: Image) -> Iterator[F
             name,
             reason="the node has plugins that do not come with its package, and each release needs its own",
             evidence=", ".join(f"{plugin.name} {plugin.version}" for plugin in missing),
-            remedy=f"download the .zip file of each for {image.version}, then `shardlift image add FILE`",
+            remedy=advise("download the .zip file of each for {}, then `shardlift image add FILE`", image.version),
         )
 
 

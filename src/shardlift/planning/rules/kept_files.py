@@ -11,6 +11,7 @@ from shardlift.planning.rules.backups import snapshot_needed, snapshot_option
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.text.printed import command
 from shardlift.text.readable import release_name, size, some
+from shardlift.text.remedy import advise
 
 _REFUSED = {
     TaskKind.UPGRADING: "another upgrade",
@@ -34,8 +35,12 @@ def upgrade_finalized(rule_input: RuleInput) -> Iterator[Finding]:
         reason=f"the cluster can still be rolled back, and {_REFUSED[rule_input.kind]} would end that",
         evidence=f"the hosts keep the files of {release_name(cluster.kept.release)} "
         f"from {cluster.kept.since:%Y-%m-%d %H:%M} UTC",
-        remedy=f"keep the new version with `{finalize}`, which frees those files; or return with `{rollback}`, which "
-        "deletes all that was written since",
+        remedy=advise(
+            "keep the new version with `{}`, which frees those files; or return with `{}`, which deletes all "
+            "that was written since",
+            finalize,
+            rollback,
+        ),
     )
 
 
@@ -97,7 +102,7 @@ def kept_files_fit(rule_input: RuleInput) -> Iterator[Finding]:
 
 def _room(rule_input: RuleInput, node: NodeSeen, data: int) -> Finding | None:
     settings, free, total = rule_input.seen.settings, node.disk_available_bytes, node.disk_total_bytes
-    soon = f"watch the disk, and run `{command('shardlift task finalize {}', rule_input.cluster.name)}` soon"
+    soon = advise("watch the disk, and run `{}` soon", command("shardlift task finalize {}", rule_input.cluster.name))
     if free is None or total is None:
         reason = "nobody knows whether the disk has room for the kept files"
         return warns(node.name, reason=reason, evidence=f"they can grow to {size(data)}", remedy=soon)
@@ -118,4 +123,4 @@ def _room(rule_input: RuleInput, node: NodeSeen, data: int) -> Finding | None:
             remedy="enlarge the disk; or, if it is large enough, raise the watermarks; or delete indices that nobody "
             "needs",
         )
-    return warns(node.name, reason=reason, evidence=evidence, remedy=f"{soon}; or enlarge the disk first")
+    return warns(node.name, reason=reason, evidence=evidence, remedy=advise("{}; or enlarge the disk first", soon))

@@ -13,6 +13,7 @@ from shardlift.planning.allocation.limits import words
 from shardlift.planning.rules.rule_input import RuleInput, blocks, put_index, put_settings, warns
 from shardlift.text.printed import request
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise
 
 _ENABLE = "cluster.routing.allocation.enable"
 _INDEX_ENABLE = "index.routing.allocation.enable"
@@ -74,7 +75,10 @@ def voting_exclusions_clean(rule_input: RuleInput) -> Iterator[Finding]:
         yield blocks(
             reason="another operation has excluded nodes from voting",
             evidence=f"excluded: {some(sorted(voting.excluded_names - rule_input.own_tokens))}",
-            remedy="once that operation is over, DELETE _cluster/voting_config_exclusions?wait_for_removal=false",
+            remedy=advise(
+                "once that operation is over, {}",
+                request("DELETE _cluster/voting_config_exclusions?wait_for_removal=false"),
+            ),
         )
 
 
@@ -144,7 +148,7 @@ def cluster_writable(rule_input: RuleInput) -> Iterator[Finding]:
         yield blocks(
             reason="while indices move to a remote store, the cluster accepts no node of a newer version",
             evidence=f"{_STORE_MODE} is mixed",
-            remedy=f"finish the move, then {change_settings(settings, {_STORE_MODE: 'strict'})}",
+            remedy=advise("finish the move, then {}", change_settings(settings, {_STORE_MODE: "strict"})),
         )
 
 

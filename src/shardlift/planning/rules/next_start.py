@@ -8,6 +8,7 @@ from shardlift.model import EngineKind, Finding, HostReport, TaskKind
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.text.printed import command
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise
 
 _CERTIFICATE_S = 14 * 86_400
 _CLOCK_S = 60
@@ -66,7 +67,9 @@ def _password_found(name: str, host: HostReport, rule_input: RuleInput) -> Itera
     source, needed = host.password, host.keystore == "password"
     variable = f"{'OPENSEARCH' if rule_input.image.engine is EngineKind.OPENSEARCH else 'ES'}_KEYSTORE_PASSPHRASE_FILE"
     edit = command("sudo systemctl edit {}", host.unit or "UNIT")
-    in_unit = f"name a file with the password in the unit: `{edit}`, then [Service] Environment={variable}=FILE"
+    in_unit = advise(
+        "name a file with the password in the unit: `{}`, then [Service] Environment={}=FILE", edit, variable
+    )
     forgotten = rule_input.reboots and source.named_by == "manager"
     certain = source.certain and not host.scripted
     report, outcome = (blocks, "cannot") if certain else (warns, "may not")
@@ -113,14 +116,16 @@ def host_quiet(name: str, host: HostReport, rule_input: RuleInput) -> Iterator[F
             name,
             reason="systemd would not start the engine again",
             evidence="its unit is masked",
-            remedy=f"run `{unmask}` on the host",
+            remedy=advise("run `{}` on the host", unmask),
         )
     elif host.masked or not host.enabled:
         yield warns(
             name,
             reason="systemd would not start the engine after a reboot",
             evidence="its unit is masked" if host.masked else "its unit is disabled",
-            remedy=f"run `{' && '.join([unmask] * host.masked + [enable])}` on the host, unless this is intended",
+            remedy=advise(
+                "run `{}` on the host, unless this is intended", " && ".join([unmask] * host.masked + [enable])
+            ),
         )
     if host.interferes:
         yield warns(

@@ -11,6 +11,7 @@ from shardlift.planning.roles import expected_data
 from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.text.printed import request
 from shardlift.text.readable import counted, some
+from shardlift.text.remedy import advise
 
 _SHARDS_MAX = "cluster.max_shards_per_node"
 _SHARDS_MAX_DEFAULT = 1000
@@ -38,7 +39,7 @@ def copies_fit(rule_input: RuleInput) -> Iterator[Finding]:
             f"{copies} copies of each shard",
             evidence=f"number_of_replicas is {index.replicas}, with {len(expected_data(rule_input))} data nodes",
             remedy=f"add a data node{rule_input.or_strategy(Strategy.IN_PLACE)}"
-            + (f", or {drop_replicas(index, room - 1)}" if room > 0 else ""),
+            + (advise(", or {}", drop_replicas(index, room - 1)) if room > 0 else ""),
         )
 
 
@@ -87,7 +88,7 @@ def zones_present(rule_input: RuleInput) -> Iterator[Finding]:
             yield blocks(
                 reason=f"awareness reserves copies for a {attribute} without a data node",
                 evidence=f"{key} is {','.join(forced)}; data nodes are in {some(sorted(here)) or 'none'}",
-                remedy=f"start a data node in {some(missing)}, or {shorter}",
+                remedy=advise("start a data node in {}, or {}", some(missing), shorter),
             )
         without = [node.name for node in data if attribute not in node.attributes]
         if without:
@@ -115,8 +116,12 @@ def closed_indices_replicated(rule_input: RuleInput) -> Iterator[Finding]:
                 index.name,
                 reason="the engine does not move this closed index, so its data would be lost with the disk",
                 evidence="the routing table has no copy of it",
-                remedy=f"{request('POST {}/_open', index.name)} and wait for green"
-                f"{rule_input.or_strategy(Strategy.IN_PLACE)}, or {delete_index(index.name)}",
+                remedy=advise(
+                    "{} and wait for green{}, or {}",
+                    request("POST {}/_open", index.name),
+                    rule_input.or_strategy(Strategy.IN_PLACE),
+                    delete_index(index.name),
+                ),
             )
 
 
@@ -150,7 +155,9 @@ def shard_limit_room(rule_input: RuleInput) -> Iterator[Finding]:
         reason=f"{'after the restart' if rule_input.downtime else 'while a node is down'}, the cluster exceeds its "
         "shard limit, and no index can be created",
         evidence=f"{shards} shards of open indices on {nodes} data nodes, {_SHARDS_MAX} is {value}",
-        remedy=f"{enough}, which leaves room for new indices; or add a data node; or delete indices that nobody needs",
+        remedy=advise(
+            "{}, which leaves room for new indices; or add a data node; or delete indices that nobody needs", enough
+        ),
     )
 
 
@@ -168,7 +175,10 @@ def searchable_snapshots(rule_input: RuleInput) -> Iterator[Finding]:
             reason=f"{counted(len(found), 'index is', 'indices are')} mounted from snapshots: "
             "each move reads from the repository",
             evidence="index.store.type is snapshot or remote_snapshot",
-            remedy="check that every node reaches each repository of GET _snapshot: POST _snapshot/REPOSITORY/_verify",
+            remedy=advise(
+                "check that every node reaches each repository of GET _snapshot: {}",
+                request("POST _snapshot/REPOSITORY/_verify"),
+            ),
         )
 
 
@@ -215,8 +225,11 @@ def dangling_indices(rule_input: RuleInput) -> Iterator[Finding]:
             reason=f"{counted(len(found), 'index is', 'indices are')} on a disk but not in the cluster, and lost "
             "with an evacuation",
             evidence="GET _dangling lists them",
-            remedy="with each index_uuid of GET _dangling: POST _dangling/UUID?accept_data_loss=true imports the "
-            "index; or DELETE _dangling/UUID?accept_data_loss=true, which deletes all its documents",
+            remedy=advise(
+                "with each index_uuid of GET _dangling: {} imports the index; or {}, which deletes all its documents",
+                request("POST _dangling/UUID?accept_data_loss=true"),
+                request("DELETE _dangling/UUID?accept_data_loss=true"),
+            ),
         )
 
 

@@ -17,6 +17,7 @@ from shardlift.releases.known_faults import faults_of
 from shardlift.releases.removed_settings import removed_in
 from shardlift.text.printed import request
 from shardlift.text.readable import release_name, some
+from shardlift.text.remedy import advise, join_remedies
 
 OVERRIDE = "compatibility.override_main_response_version"
 _SECURITY = "/_plugins/_security/api/validate"
@@ -89,8 +90,11 @@ def deprecations_resolved(rule_input: RuleInput) -> Iterator[Finding]:
         yield warns(
             reason="nobody knows whether the cluster uses something that the target has removed",
             evidence=ready.unread.get(_DEPRECATIONS, f"GET {_DEPRECATIONS} did not answer"),
-            remedy=f"read the breaking changes of Elasticsearch {target.version.major}; if the login lacks a "
-            "privilege, `shardlift cluster role elasticsearch` prints a role that has it",
+            remedy=advise(
+                "read the breaking changes of Elasticsearch {}; if the login lacks a privilege, `shardlift cluster "
+                "role elasticsearch` prints a role that has it",
+                target.version.major,
+            ),
         )
         return
     groups: dict[tuple[str, str, bool], list[Deprecation]] = {}
@@ -144,9 +148,12 @@ def security_documents_current(rule_input: RuleInput) -> Iterator[Finding]:
         yield blocks(
             reason="the documents of the security plugin have an old format that the target cannot read",
             evidence=f"GET {_SECURITY} says that they can be migrated",
-            remedy="save them with the option -backup of securityadmin.sh. Then, as an administrator, POST "
-            "_plugins/_security/api/migrate, which deletes the index of users and roles and writes it anew; if that "
-            "fails, only the saved files have them",
+            remedy=advise(
+                "save them with the option -backup of securityadmin.sh. Then, as an administrator, {}, which "
+                "deletes the index of users and roles and writes it anew; if that fails, only the saved files have "
+                "them",
+                request("POST _plugins/_security/api/migrate"),
+            ),
         )
     elif _SECURITY in ready.unread and not _has_recent_security_index(rule_input):
         yield warns(
@@ -183,8 +190,11 @@ def clients_supported(rule_input: RuleInput) -> Iterator[Finding]:
         yield blocks(
             reason="old clients may need the version 7.10.2, which the target no longer reports",
             evidence=f"{OVERRIDE} is true" + (f" in the file of {some(nodes)}" if nodes else ""),
-            remedy="replace Beats, Logstash and clients that are made for Elasticsearch; then "
-            f"{', '.join(steps)} and check that all of them still work",
+            remedy=advise(
+                "replace Beats, Logstash and clients that are made for Elasticsearch; then {} and check that all of"
+                " them still work",
+                join_remedies(", ", steps),
+            ),
         )
     if ready is None or target.engine is not EngineKind.ELASTICSEARCH:
         return

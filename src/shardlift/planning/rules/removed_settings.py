@@ -13,6 +13,7 @@ from shardlift.planning.rules.rule_input import RuleInput, blocks, warns
 from shardlift.releases.removed_settings import RemovedSetting, removed_in
 from shardlift.text.printed import request
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise
 
 _ARCHIVED = "archived."
 _OPENSEARCH_2 = 2
@@ -90,9 +91,11 @@ def _while_closed(index: IndexSeen, key: str) -> str:
     remove = change_indices([index.name], {key: None})
     if index.closed:
         return remove
-    return (
-        f"{request('POST {}/_close', index.name)}, {remove}, {request('POST {}/_open', index.name)}; the index refuses "
-        "searches and writes meanwhile"
+    return advise(
+        "{}, {}, {}; the index refuses searches and writes meanwhile",
+        request("POST {}/_close", index.name),
+        remove,
+        request("POST {}/_open", index.name),
     )
 
 
@@ -137,8 +140,12 @@ def _removed_from_indices(rule_input: RuleInput, indices: Mapping[str, list[str]
                 some(names),
                 reason=f"the target does not know a setting of these indices: {removed.harm}",
                 evidence=", ".join(alike),
-                remedy=f"create a new index without the setting{_instead(key, removed)}. Copy the documents there, and "
-                f"let the clients use it. Only then {delete_index(names[0])}",
+                remedy=advise(
+                    "create a new index without the setting{}. Copy the documents there, and let the clients use it. "
+                    "Only then {}",
+                    _instead(key, removed),
+                    delete_index(names[0]),
+                ),
             )
         else:
             yield blocks(

@@ -21,6 +21,7 @@ from shardlift.planning.advice.changes import change_settings
 from shardlift.planning.allocation.limits import words
 from shardlift.planning.rules.rule_input import blocks, warns
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise
 
 
 def balanced(settings: ClusterSettings) -> bool:
@@ -44,8 +45,10 @@ def balance_findings(seen: Observation, change: ForcedZones, final: Sequence[str
             some(unfit),
             reason=f"after the move, the engine refuses each new index whose copies are not a multiple of {after}",
             evidence=f"{BALANCE} is true, and the number of forced values goes from {before} to {after}",
-            remedy=f"{change_settings(settings, {BALANCE: 'false'})}; after the move, change number_of_replicas in "
-            "the index templates, and turn it on again",
+            remedy=advise(
+                "{}; after the move, change number_of_replicas in the index templates, and turn it on again",
+                change_settings(settings, {BALANCE: "false"}),
+            ),
         )
     elif change.emptied:
         yield warns(

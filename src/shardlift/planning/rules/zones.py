@@ -14,6 +14,7 @@ from shardlift.planning.rules.placement import replicas_needed
 from shardlift.planning.rules.replica_balance import balance_findings
 from shardlift.planning.rules.rule_input import RuleInput, blocks, put_settings, warns
 from shardlift.text.readable import some
+from shardlift.text.remedy import advise
 
 
 def forced_zones(rule_input: RuleInput) -> ForcedZones | None:
@@ -133,7 +134,7 @@ def zone_ceiling(rule_input: RuleInput) -> Iterator[Finding]:
             reason=f"after the move, only {room} of {copies} copies of each shard have a place",
             evidence=f"each of {zones} zones (forced ones count) takes {-(-copies // zones)} of {copies} copies; data "
             f"nodes will be in {some(sorted(after))}",
-            remedy=f"move to a zone with enough nodes, or {drop_replicas(index, max(room - 1, 0))}",
+            remedy=advise("move to a zone with enough nodes, or {}", drop_replicas(index, max(room - 1, 0))),
         )
     yield from _expanded(rule_input, after, final)
     if change is not None:

@@ -22,7 +22,7 @@ from shardlift.server.names import UPGRADE_TYPES, Whole
 from shardlift.server.native.access import Limit, OfCluster, OfTask, OfUnfinished, SignedIn, Start, ToCheck, ref_of
 from shardlift.server.native.policies import with_policy
 from shardlift.server.native.schemas.base import ImageDocument, ImagePage, ImageRef, UpgradeType
-from shardlift.server.native.schemas.checks import CheckAnswer, RunbookAnswer
+from shardlift.server.native.schemas.checks import ActionDocument, CheckAnswer, RunbookAnswer
 from shardlift.server.native.schemas.clusters import ClusterDocument, ClusterPage
 from shardlift.server.native.schemas.requests import (
     CheckBody,
@@ -31,7 +31,7 @@ from shardlift.server.native.schemas.requests import (
     UpgradeResponse,
     given_gates,
 )
-from shardlift.server.native.schemas.tasks import ActionDocument, ActivityList, ListedTask, TaskDocument, TaskPage
+from shardlift.server.native.schemas.tasks import ActivityList, ListedTask, TaskDocument, TaskPage
 from shardlift.server.native.summaries import (
     live_of,
     now_of,

@@ -9,6 +9,7 @@ from typing import Annotated, Any, Literal
 from pydantic import AliasPath, BeforeValidator, Field
 
 from shardlift.model import (
+    Finding,
     NodePlan,
     Plan,
 )
@@ -16,19 +17,28 @@ from shardlift.server.css.schemas import ErrorBody
 from shardlift.server.native.schemas.base import Document, Moment
 from shardlift.server.native.schemas.requests import UpgradeResponse
 from shardlift.server.native.schemas.summaries import SummaryDocument
-from shardlift.server.native.schemas.tasks import ActionDocument
 
 
-def _node_names(batches: Sequence[Sequence[NodePlan]]) -> list[list[str]]:
+def list_node_names(batches: Sequence[Sequence[NodePlan]]) -> list[list[str]]:
     return [[node.name for node in batch] for batch in batches]
+
+
+class ActionDocument(Document):
+    """A request or a command of a runbook."""
+
+    node: str = Field(description="The node whose turn it is; empty before the first and after the last one")
+    where: str = Field(description="`cluster` for a request to its REST API, `you`, a host, or the load balancer")
+    command: str = Field(description="What to send or run")
+    until: str = Field(description="What must be true before the next action; may be empty")
+    in_words: bool = Field(description="`command` describes the work, and is nothing to copy")
 
 
 class RunbookAnswer(UpgradeResponse):
     actions: list[ActionDocument] = Field(description="All actions, in their order")
 
 
-class FindingDocument(Document):
-    """What a rule has found."""
+class BareFindingDocument(Document):
+    """The result of a rule. Its commands are in the list `commands` next to the findings."""
 
     rule: str = Field(description="Name of the rule, the same in logs, docs and overrides")
     severity: Literal["block", "warn"] = Field(description="block stops the operation; warn does not")
@@ -36,6 +46,12 @@ class FindingDocument(Document):
     reason: str = Field(description="What is wrong")
     evidence: str = Field(description="What was seen")
     remedy: str = Field(description="What to do about it")
+
+
+class FindingDocument(BareFindingDocument):
+    """The result of a rule."""
+
+    commands: list[str] = Field(default=[], description="The commands and requests in the remedy")
 
 
 class NativeErrorBody(ErrorBody):
@@ -47,9 +63,8 @@ class NativeErrorBody(ErrorBody):
     value: Any = Field(default=None, description="Its value, as it was understood")
     remedy: str | None = Field(default=None, description="What to do about it")
     ok: bool | None = Field(default=None, description="false in the answer to the check of a busy cluster")
-    findings: list[FindingDocument] | None = Field(
-        default=None, description="Findings of the rules, if they refused the request"
-    )
+    findings: list[BareFindingDocument] | None = Field(default=None, description="The findings behind a refusal")
+    commands: list[str] | None = Field(default=None, description="The commands and requests in all its remedies")
 
 
 class PlannedNode(Document):
@@ -193,6 +208,10 @@ class CheckAnswer(Document):
     summary: SummaryDocument | None = Field(default=None, description="The verdict")
 
 
+def _list_commands(findings: Sequence[Finding]) -> list[str]:
+    return list(dict.fromkeys(line for one in findings for line in one.commands))
+
+
 def _node_count(plan: Plan | None) -> int | None:
     return None if plan is None else len(plan.nodes)
 
@@ -223,8 +242,11 @@ class HopReportDocument(Document):
         validation_alias=AliasPath("hop", "rebuild"),
         description="Indices that you must reindex first, because they are too old",
     )
-    findings: list[FindingDocument] = Field(
+    findings: list[BareFindingDocument] = Field(
         validation_alias=AliasPath("check", "findings"), description="Findings that no earlier hop has"
+    )
+    commands: Annotated[list[str], BeforeValidator(_list_commands)] = Field(
+        validation_alias=AliasPath("check", "findings"), description="The commands and requests in their remedies"
     )
     plan: PlanDocument | None = Field(
         validation_alias=AliasPath("check", "plan"), description="The plan; null if a finding blocks"

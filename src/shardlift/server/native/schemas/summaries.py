@@ -15,7 +15,7 @@ StateName = Annotated[
     BeforeValidator(lambda state: state.name.lower() if isinstance(state, State) else state),
     Field(description=f"The most urgent first: {', '.join(state.name.lower() for state in State)}"),
 ]
-_PHASES = f"Where Shardlift's work is: {', '.join(Phase)}"
+PHASES = f"Where Shardlift's work is: {', '.join(Phase)}"
 
 
 class OfferDocument(Document):
@@ -31,6 +31,7 @@ class NextStepDocument(Document):
     title: Text = Field(description="What an operator must do")
     text: Text = Field(description="More about it; may be empty")
     command: Text = Field(description="A command or a request to copy; may be empty")
+    commands: list[Text] = Field(description="The commands and requests that are part of `text`")
     actions: list[OfferDocument] = Field(description="What Shardlift can do for it")
     rule: str = Field(description="In the verdict of a check: the rule whose finding it is; else empty")
 
@@ -51,6 +52,7 @@ class SummaryDocument(Document):
     commands: list[Text] = Field(description="What an operator must run on a host now")
     steps: list[NextStepDocument] = Field(description="What an operator must do, in order")
     actions: list[OfferDocument] = Field(description="What an operator can request besides")
+    detail_commands: list[Text] = Field(description="The commands that are part of `detail`")
     way_back: list[NextStepDocument] = Field(
         default=[], description="While the hosts keep files for a rollback: the ways to end that"
     )
@@ -73,7 +75,7 @@ class NowDocument(Document):
 
     state: StateName
     urgency: int = Field(description="Its place in a list: the lower, the earlier")
-    phase: Text = Field(description=_PHASES)
+    phase: Text = Field(description=PHASES)
     text: Text = Field(description="The line for people")
     away_nodes: list[str] = Field(description="Nodes that a running task has taken out of the cluster")
     down_nodes: list[str] = Field(description="Nodes that the cluster misses, although no task has them in work")

@@ -25,8 +25,8 @@ from shardlift.model import (
 from shardlift.planning.estimates.eta import eta
 from shardlift.releases.plain import plain_release
 from shardlift.server.native.schemas.base import Count, Document, Moment, Text
-from shardlift.server.native.schemas.checks import FindingDocument, _node_names
-from shardlift.server.native.schemas.summaries import _PHASES, LiveDocument, SummaryDocument
+from shardlift.server.native.schemas.checks import FindingDocument, list_node_names
+from shardlift.server.native.schemas.summaries import PHASES, LiveDocument, SummaryDocument
 from shardlift.summary.phase import away_nodes, phase_of
 
 
@@ -44,16 +44,6 @@ def _node_status(rows: Sequence[StepRow]) -> StepStatus:
     if found == {StepStatus.SUCCESS}:
         return StepStatus.SUCCESS
     return StepStatus.RUNNING if any(row.begin for row in rows) else StepStatus.WAITING
-
-
-class ActionDocument(Document):
-    """A request or a command of a runbook."""
-
-    node: str = Field(description="The node whose turn it is; empty before the first and after the last one")
-    where: str = Field(description="`cluster` for a request to its REST API, `you`, a host, or the load balancer")
-    command: str = Field(description="What to send or run")
-    until: str = Field(description="What must be true before the next action; may be empty")
-    in_words: bool = Field(description="`command` describes the work, and is nothing to copy")
 
 
 class ActivityDocument(Document):
@@ -144,7 +134,7 @@ class TaskHead(Document):
     current_nodes: list[str] = Field(
         validation_alias="current", description="Nodes being worked on, or where it failed"
     )
-    phase: str = Field(default="", description=_PHASES)
+    phase: str = Field(default="", description=PHASES)
     away_nodes: dict[str, str] = Field(
         default={},
         description="Nodes that it has not brought back yet: repair (down before the task), "
@@ -187,7 +177,7 @@ class TaskHead(Document):
 class TaskDocument(TaskHead):
     """A task with the journal of all its nodes."""
 
-    batches: Annotated[list[list[str]], BeforeValidator(_node_names)] = Field(
+    batches: Annotated[list[list[str]], BeforeValidator(list_node_names)] = Field(
         validation_alias=AliasPath("plan", "batches"),
         description="Names of the nodes, batch by batch, in plan order",
     )

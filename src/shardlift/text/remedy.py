@@ -1,0 +1,79 @@
+"""Remedies that carry their commands and requests as data, so that no view has to find them in a sentence."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Self
+
+
+class Remedy(str):
+    """Text with the commands that it contains. `advise`, `join_remedies` and `+` keep them; an f-string does not."""
+
+    __slots__ = ("commands",)
+    commands: tuple[str, ...]
+
+    def __new__(cls, text: str, commands: Iterable[str] = ()) -> Self:
+        remedy = super().__new__(cls, text)
+        remedy.commands = tuple(dict.fromkeys(commands))
+        return remedy
+
+    def __add__(self, other: str) -> Remedy:
+        return join_remedies("", (self, other))
+
+    def __radd__(self, other: str) -> Remedy:
+        return join_remedies("", (other, self))
+
+
+def get_commands(text: object) -> tuple[str, ...]:
+    return text.commands if isinstance(text, Remedy) else ()
+
+
+def join_remedies(separator: str, parts: Iterable[str]) -> Remedy:
+    texts = list(parts)
+    return Remedy(separator.join(texts), (one for text in texts for one in get_commands(text)))
+
+
+def advise(template: str, *values: object) -> Remedy:
+    """Fill each `{}` with a value. Backticks in the template mark a command; those in a value are only text.
+
+    A span of one or two words, such as `task approve`, only names something, unless it starts with `shardlift`.
+    """
+    remaining, parts = iter(values), []
+    for position, span in enumerate(template.split("`")):
+        first, *others = span.split("{}")
+        part = join_remedies("", (first, *(one for rest in others for one in (_to_text(next(remaining)), rest))))
+        is_command = position % 2 and (part.count(" ") > 1 or part.startswith("shardlift "))
+        parts.append(Remedy(part, [str(part)]) if is_command else part)
+    return join_remedies("`", parts)
+
+
+def _to_text(value: object) -> str:
+    return value if isinstance(value, str) else str(value)
+
+
+def read_remedy(record: Mapping[str, Any], key: str = "remedy") -> Remedy:
+    """Return a stored remedy. Earlier releases stored no `commands`, but put them in backticks."""
+    text = str(record.get(key, ""))
+    return Remedy(text, record["commands"] if "commands" in record else text.split("`")[1::2])
+
+
+def split_at_commands(text: str, commands: Sequence[str]) -> Iterator[tuple[str, bool]]:
+    """Yield each part of the text, and whether it is a command. Punctuation next to a command is dropped."""
+    pattern = "|".join(map(re.escape, sorted(commands, key=len, reverse=True)))
+    for position, part in enumerate(re.split(f"`?({pattern})`?", text) if commands else [text]):
+        if position % 2:
+            yield part, True
+        elif words := part.lstrip(",;:.) ").rstrip("( "):
+            yield words, False
+
+
+def list_findings(document: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Return the findings of an error or a hop, each with its commands.
+
+    Released clients reject unknown fields in those findings. So their commands are in one list beside them.
+    """
+    findings = document.get("findings") or ()
+    if (commands := document.get("commands")) is None:
+        return list(findings)
+    return [{**one, "commands": [line for line in commands if line in one["remedy"]]} for one in findings]
