@@ -1,6 +1,6 @@
 """Write down what the program offers: `describe_program.py COMMIT` makes `tests/data/offers/COMMIT.json`.
 
-`tests/unit/test_offers.py` compares the files with today's program. Run this tool once for each release.
+`tests/unit/project/test_offers.py` compares the files with today's program. Run this tool once for each release.
 """
 
 from __future__ import annotations

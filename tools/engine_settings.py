@@ -1,9 +1,9 @@
 """Find out which settings each release knows: `PYTHONPATH=. engine_settings.py` writes tests/data/settings.json.
 
 It reads the names that the engine's jars declare, X-Pack's included, and asks one real node of each line about all
-names of that release and of the earlier ones. `tests/unit/test_removed_settings.py` then compares the answers with
-`releases/removed_settings.toml`. It needs a JDK. The answers of a release stay in
-`.cache/settings`, so a second run asks only new releases.
+names of that release and of the earlier ones. `tests/unit/releases/test_removed_settings.py` then compares the answers
+with `releases/removed_settings.toml`. It needs a JDK. The answers of a release stay in `.cache/settings`, so a second
+run asks only new releases.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Keep a home of an earlier release: `make_old_home.py COMMIT` makes `tests/data/homes/COMMIT.tar.xz`.
 
 Its processes were killed in the middle of their work. `make` says which cluster is in which state, and
-`tests/flows/test_earlier_homes.py` continues each with today's program. The clusters exist only in that file, so its
-keys protect nothing.
+`tests/flows/store/test_earlier_homes.py` continues each with today's program. The clusters exist only in that file, so
+its keys protect nothing.
 """
 
 from __future__ import annotations

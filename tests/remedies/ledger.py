@@ -1,7 +1,7 @@
 """Each function that prints a request that changes a cluster, or a command of another program, and what tries it.
 
-The number says how many it prints, so that whoever adds one comes here. `unit/test_remedy_ledger.py` compares this
-list with the source.
+The number says how many it prints, so that whoever adds one comes here. `unit/planning/test_remedy_ledger.py` compares
+this list with the source.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class Untried:
 
 
 _REAL, _CASES = "long/engines/test_remedies.py::", "long/engines/test_remedy_cases.py::"
-_SHELL, _HOSTS = "unit/test_shell_remedies.py::", "long/hosts/test_remedies.py::"
+_SHELL, _HOSTS = "unit/planning/test_shell_remedies.py::", "long/hosts/test_remedies.py::"
 _UPGRADED, _OLD = f"{_REAL}test_opensearch", f"{_REAL}test_elasticsearch"
 _RUNBOOK = f"{_REAL}test_a_runbook_is_followed_and_an_old_index_becomes_read_only"
 _DOWNTIME = f"{_REAL}test_the_runbook_of_a_downtime_is_followed"
@@ -75,7 +75,7 @@ LEDGER: dict[str, Tried | Untried] = {
     "remedies._closed": Untried(2, "`closed_indices_replicated` blocks first, with the same requests"),
     "remedies._data_tier": Tried(1),
     "remedies._enable": Tried(2),
-    "remedies._filter": Tried(3, but="a list that has the task's own node, which unit/test_remedies.py has"),
+    "remedies._filter": Tried(3, but="a list that has the task's own node, which unit/planning/test_remedies.py has"),
     "remedies._shards_limit": Tried(2),
     "removed_settings._archived": Tried(1, f"{_REAL}test_an_archived_setting_of_an_index_is_removed"),
     "removed_settings._removed_from_indices": Untried(1, "it needs the plugin k-NN, which fits no release of ours"),
@@ -166,10 +166,10 @@ LEDGER: dict[str, Tried | Untried] = {
     ),
     "pem._from_der": Tried(1, f"{_SHELL}test_a_pkcs12_file_becomes_pem"),
     "sqlite_schema._way_back": Tried(
-        1, "unit/test_older_schema.py::test_an_update_leaves_a_copy_and_names_the_way_back"
+        1, "unit/store/test_older_schema.py::test_an_update_leaves_a_copy_and_names_the_way_back"
     ),
     "ssh_connection._refused_key": Tried(
-        1, "flows/test_ssh.py::test_unknown_and_changed_host_keys_have_different_remedies"
+        1, "flows/hosts/test_ssh.py::test_unknown_and_changed_host_keys_have_different_remedies"
     ),
     "ssh_connection._refused_login": Untried(1, "it asks for a passphrase in a terminal"),
     "tls._private_key": Tried(1, f"{_SHELL}test_an_encrypted_key_becomes_one_that_the_server_reads"),

@@ -31,7 +31,7 @@ from tests.remedies import troubles
 from tests.remedies.cases import DOCUMENTS, UNKNOWN_LATER, UNKNOWN_TO_INDICES, filled
 from tests.remedies.reading import ways
 from tests.support.clusters.worlds import once
-from tests.unit.test_rules import WARNS
+from tests.unit.planning.test_rules import WARNS
 
 pytestmark = pytest.mark.timeout(600)
 

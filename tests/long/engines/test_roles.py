@@ -1,6 +1,6 @@
 """The printed roles on secured clusters, against each call that Shardlift makes with them.
 
-`unit/test_answers.py` makes sure that the scenes send each call of `engine/`, and with which login.
+`unit/engine/test_answers.py` makes sure that the scenes send each call of `engine/`, and with which login.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The scenarios of `scenarios.py` on real nodes. `tests/flows/test_scenarios_sim.py` expects the same results."""
+"""The scenarios of `scenarios.py` on real nodes.
+
+`tests/flows/simulator/test_scenarios_sim.py` expects the same results.
+"""
 
 from __future__ import annotations
 

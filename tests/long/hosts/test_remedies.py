@@ -24,9 +24,9 @@ from tests.remedies.reading import commands
 from tests.support.clusters.observations import NAMES, member
 from tests.support.clusters.samples import START
 from tests.support.quick_start import Shardlift, command
-from tests.unit.test_page_views import GREEN, ONE, TWO
-from tests.unit.test_products import OTHER, USUAL, nodes
-from tests.unit.test_products import commands as commands_of_the_page
+from tests.unit.planning.test_products import OTHER, USUAL, nodes
+from tests.unit.planning.test_products import commands as commands_of_the_page
+from tests.unit.server.test_page_views import GREEN, ONE, TWO
 
 __all__ = ["spare"]
 

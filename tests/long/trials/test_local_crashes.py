@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from shardlift.hosts.local.this_machine import FolderAgent, ThisMachine
-from tests.flows.test_local_upgrade import KEY, edit, host
+from tests.flows.hosts.test_local_upgrade import KEY, edit, host
 from tests.support.forked import exit_code, fork
 from tests.support.hosts.driver_fakes import FakeHost
 

@@ -41,7 +41,7 @@ _LOCKS = {
     "data/nodes/0": ("link to a folder", "FIFO"),
     "data/nodes/0/node.lock": (*_TO_LOCKS, "FIFO"),
 }
-"""Names that decide whether a node runs, with their traps. `tests/flows/test_data_lock.py` has the others."""
+"""Names that decide whether a node runs, with their traps. `tests/flows/hosts/test_data_lock.py` has the others."""
 
 
 @dataclass(frozen=True)

@@ -1,0 +1,112 @@
+"""A rejection that fails after the stop restarts the canary on the new version, and a retry finishes it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from shardlift.errors import DriverError
+from shardlift.execution.executor import Event
+from shardlift.model import SubStep, Task, TaskStatus
+from shardlift.store.store import set_policy
+from tests.flows.execution.test_by_hand import Person
+from tests.flows.execution.test_rejection import HOOK, assert_taken_back, is_kept_out, waiting
+from tests.support.clusters.worlds import NEW, OLD, Lab, once
+
+VIRTUAL_TIME = True
+
+
+@pytest.fixture
+async def upgrade(lab: Lab) -> Task:
+    await lab.service.set_hook(lab.cluster.id, HOOK)
+    return await waiting(lab)
+
+
+def assert_restarted(lab: Lab, failed: Task) -> None:
+    canary = lab.world.nodes[failed.total[0]]
+    assert (failed.status, canary.up, canary.version) == (TaskStatus.FAILED, True, NEW.version)
+    assert (is_kept_out(lab, canary.name), lab.world.without_clients) == (True, {canary.name})
+    assert "is running 3.4.0 again" in failed.fail_message
+
+
+async def test_the_driver_restarts_a_canary_that_still_has_the_new_version(lab: Lab, upgrade: Task) -> None:
+    await lab.service.reject(upgrade.id)
+    for _ in range(2):
+        failed = await lab.drive(once(Event("begun", upgrade.total[0], SubStep.NODE_REPLACEMENT), DriverError("lock")))
+        assert_restarted(lab, failed)
+        await lab.service.retry(failed.id)
+    await lab.drive()
+    await assert_taken_back(lab, upgrade)
+
+
+@pytest.mark.parametrize("step", [SubStep.NODE_REPLACEMENT, SubStep.CONFIGURATION_RESTORATION])
+async def test_a_half_restored_canary_stays_down(lab: Lab, upgrade: Task, step: SubStep) -> None:
+    def refuse(when: str, what: str, _where: str) -> None:
+        if (when, what) == ("before", "host.start"):
+            raise DriverError("the node is half restored")
+
+    await lab.service.reject(upgrade.id)
+    usual, lab.fault = lab.fault, refuse
+    failed = await lab.drive(once(Event("begun", upgrade.total[0], step), DriverError("dpkg failed")))
+    assert lab.world.nodes[upgrade.total[0]].pid is None
+    assert ("half restored" in failed.fail_message) is (step is SubStep.NODE_REPLACEMENT)
+    lab.fault = usual
+    await lab.service.retry(failed.id)
+    await lab.drive()
+    await assert_taken_back(lab, upgrade)
+
+
+async def run_script(lab: Lab, upgrade: Task, directory: Path, kind: str) -> list[str]:
+    """Drive the rejection with a host command, apply its actions to the simulated host, and return them."""
+    calls, person, canary = directory / "calls", Person(lab), upgrade.total[0]
+    calls.write_text("")
+    failure = 'test "$SHARDLIFT_ACTION" != reject' if kind == "failing" else ""
+    (directory / "script").write_text(f'echo "$SHARDLIFT_ACTION $SHARDLIFT_VERSION" >>{calls}\n{failure}')
+    if (await lab.task(upgrade)).rejected:
+        await lab.service.retry(upgrade.rejection_id)
+    else:
+        argv, database = ("/bin/sh", str(directory / "script")), lab.service.store.database
+        await set_policy(database, upgrade.id, lambda policy: replace(policy, host_command=argv), approved=False)
+        assert "must implement" in "".join((await lab.task(upgrade)).warnings)
+        await lab.service.reject(upgrade.id)
+    seen: list[str] = []
+    async with lab.driven() as driving:
+        while not driving.done() or seen != calls.read_text().splitlines():
+            await lab.clock.sleep(1)
+            for line in calls.read_text().splitlines()[len(seen) :]:
+                seen.append(line)
+                action, image = line.split()[0], OLD if line.endswith("2.19.4") else NEW
+                if action == "install" or (action, kind) in {("start", "container"), ("reject", "complete")}:
+                    await person.hosts.switch(person.node(canary), image, key="script", fresh_data=action == "reject")
+                if action in {"stop", "start"}:
+                    await getattr(person, action)(canary)
+    return seen
+
+
+@pytest.mark.parametrize(
+    ("kind", "last"),
+    [
+        ("container", "start 3.4.0"),  # ignores `reject`, and starts the requested version on the newer data
+        ("package", "start 2.19.4"),  # ignores `reject`, and starts the installed version
+        pytest.param("failing", "start 3.4.0", marks=pytest.mark.lab(clients=1)),  # not master-eligible
+    ],
+)
+async def test_a_script_without_reject_leaves_the_canary_running(
+    lab: Lab, upgrade: Task, tmp_path: Path, kind: str, last: str
+) -> None:
+    assert (await run_script(lab, upgrade, tmp_path, kind))[-1] == last
+    assert_restarted(lab, await lab.service.task(upgrade.rejection_id))
+    actions = await run_script(lab, upgrade, tmp_path, "complete")
+    assert actions == [f"{action} 2.19.4" for action in ("fetch", "stop", "reject", "start")]
+    await assert_taken_back(lab, upgrade)
+
+
+async def test_a_canary_that_could_bootstrap_stays_down_after_a_failed_reject(
+    lab: Lab, upgrade: Task, tmp_path: Path
+) -> None:
+    assert (await run_script(lab, upgrade, tmp_path, "failing"))[-1] == "reject 2.19.4"
+    assert "could bootstrap" in (await lab.service.task(upgrade.rejection_id)).fail_message
+    await run_script(lab, upgrade, tmp_path, "complete")
+    await assert_taken_back(lab, upgrade)

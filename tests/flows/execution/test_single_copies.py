@@ -1,0 +1,49 @@
+"""Restarts and moves of clusters whose indices have no replica, or one on every node."""
+
+from __future__ import annotations
+
+import pytest
+
+from shardlift.model import CopyState, Strategy, TaskStatus
+from shardlift.model.requests import MigrateRequest, ReplaceRequest, RestartRequest
+from tests.flows.execution.test_moves import assert_moved
+from tests.support.clusters.worlds import Lab
+
+VIRTUAL_TIME = True
+
+
+@pytest.mark.lab(replicas=0)
+async def test_a_restart_moves_single_copies_away_first(lab: Lab) -> None:
+    ids, states = {node.node_id for node in lab.world.nodes.values()}, set[CopyState]()
+    task = await lab.service.move(RestartRequest(lab.cluster.id))
+    lab.fault = lambda *_point: states.update(copy.state for copy in lab.world.copies)
+    await lab.drive()
+    done = await assert_moved(lab, task)
+    assert (states, done.strategy) == ({CopyState.STARTED, CopyState.RELOCATING}, Strategy.IN_PLACE)
+    assert {node.node_id for node in lab.world.nodes.values()} == ids, "each node has kept its data folder"
+
+
+async def test_a_replica_that_waits_for_a_repaired_node_refuses_no_restart(lab: Lab) -> None:
+    """Nobody knows the attributes of a node that is down, so the dry run finds no place for the replica."""
+    holders = [copy.node or "" for copy in lab.world.group(("index-0", 0))]
+    lab.world.attributes = {name: {"disk": "ssd"} for name in holders}
+    lab.world.put_index_setting("index-0", "index.routing.allocation.require.disk", "ssd")
+    await lab.clock.sleep(600)
+    lab.world.kill_node(next(name for name in holders if name != lab.world.elected))
+    await lab.clock.sleep(30)
+    assert (await lab.service.check_move(RestartRequest(lab.cluster.id))).blocking == ()
+
+
+@pytest.mark.lab(replicas=2, zones=("zone-a", "zone-b", "zone-c"))
+@pytest.mark.parametrize("replaces", [True, False], ids=["replace", "migrate"])
+async def test_a_copy_on_every_node_does_not_refuse_a_move(lab: Lab, replaces: bool) -> None:
+    cluster, away = lab.cluster, list[int]()
+    request = (
+        ReplaceRequest(cluster.id, cluster.nodes[1].id) if replaces else MigrateRequest(cluster.id, "zone-c", "zone-d")
+    )
+    assert "can rebuild them" in str((await lab.service.check_move(request)).findings)
+    await lab.service.move(request)
+    lab.fault = lambda *_point: away.append(sum(not copy.serving for copy in lab.world.group(("index-0", 0))))
+    done = await lab.drive()
+    assert (done.status, max(away), lab.world.lost()) == (TaskStatus.SUCCESS, 1, {}), done.fail_message
+    assert not lab.world.routing.unassigned()

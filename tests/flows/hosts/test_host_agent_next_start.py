@@ -1,0 +1,138 @@
+"""The host agent says what the next start of an engine would meet, and how sure that is."""
+
+from __future__ import annotations
+
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from shardlift.hosts.agent.systemd import HostAgent
+from shardlift.model import HostReport
+from shardlift.model.host_report import PasswordSource
+from tests.flows.hosts.test_host_agent import installed_agent
+from tests.support.hosts.agent_shell import AgentShell, agent_shell
+
+VARIABLE = "OPENSEARCH_KEYSTORE_PASSPHRASE_FILE"
+# The vendor's unit. `show` prints only the properties that it is asked for; `own` has those of a drop-in.
+SYSTEMCTL = r"""
+case $1 in
+show-environment) cat "$HOST/manager" ;;
+show)
+    printf '%s\n' LoadState=loaded UnitFileState=enabled User=root Group=root StandardInput=null \
+        'Requires=system.slice sysinit.target' Wants=network-online.target SupplementaryGroups= \
+        "ExecStart={ path=$HOST/engine/bin/systemd-entrypoint ; }" "Environment=OPENSEARCH_PATH_CONF=$HOST/config" \
+        'ExecStartPre={ path=/bin/mkdir ; argv[]=/bin/mkdir -p /dev/shm/performanceanalyzer ; }' \
+        "EnvironmentFiles=$HOST/default (ignore_errors=yes)" "EnvironmentFiles=$HOST/none (ignore_errors=yes)" |
+        cat - "$HOST/own" | grep -E "^($(echo "$3" | tr , '|'))="
+    ;;
+esac
+"""
+
+
+@pytest.fixture
+def host() -> Iterator[AgentShell]:
+    with agent_shell() as made:
+        made.program("systemctl", SYSTEMCTL)
+        made.program("dpkg-query", "false")
+        made.program("stat", 'cat "$HOST/file-system"')
+        for manager in ("apt-get", "apt-cache", "dnf"):
+            made.program(manager, ': >"$HOST/asked-a-source"')
+        for name in ("engine/bin/opensearch", "engine/lib/opensearch-2.19.4.jar", "config/opensearch.yml"):
+            made.write(name, "")
+        for name in ("manager", "own", "default", "systemd/system/none"):
+            made.write(name, "")
+        made.write("file-system", "xfs\n")
+        made.write("secret", "secret\n")
+        made.write("config/opensearch.keystore", "1234\x13opensearch.keystore1234\x01")
+        yield made
+
+
+async def report(host: AgentShell) -> HostReport:
+    said = host.run("unit=opensearch.service UNITS=$HOST/systemd/system CRON=$HOST/none CONFIGURED=$CRON; startable")
+    assert "hunter2" not in said
+    return await HostAgent(installed_agent(startable=said)).startable("opensearch.service")
+
+
+async def test_it_asks_no_package_source(host: AgentShell) -> None:
+    found = await report(host)
+    assert (found.keystore, found.enabled, found.password) == ("password", True, PasswordSource(certain=True))
+    assert not (host.folder / "asked-a-source").exists()
+
+
+@pytest.mark.parametrize(("where", "named_by"), [("default", "unit"), ("manager", "manager")])
+async def test_it_finds_the_file_with_the_password(host: AgentShell, where: str, named_by: str) -> None:
+    file = host.folder / "secret"
+    host.write(where, f"{VARIABLE}={file}\n")
+    assert (await report(host)).password == PasswordSource(named_by, str(file), certain=True)
+    host.write("file-system", "tmpfs\n")
+    assert (await report(host)).password.volatile
+    file.unlink()
+    assert (await report(host)).password == PasswordSource(named_by, str(file), missing=True, certain=True)
+
+
+async def test_a_variable_that_each_boot_sets_counts_as_one_of_the_unit(host: AgentShell) -> None:
+    host.write("manager", f"{VARIABLE}={host.folder}/secret\n")
+    host.write("systemd/system.conf", f"DefaultEnvironment={VARIABLE}={host.folder}/secret\n")
+    assert (await report(host)).password.named_by == "unit"
+
+
+async def test_the_password_itself_stays_on_the_host(host: AgentShell) -> None:
+    host.write("default", "KEYSTORE_PASSWORD=hunter2\n")
+    assert (await report(host)).password == PasswordSource("unit", certain=True)
+
+
+@pytest.mark.parametrize(
+    "own",
+    [
+        "ExecStartPre={ path=/usr/local/bin/fetch-secret ; }",
+        "Requires=fetch-secret.service",
+        "StandardInput=file",
+        "SupplementaryGroups=secrets",
+        f'Environment="{VARIABLE}=/etc/my secret"',
+    ],
+)
+async def test_nothing_is_certain_if_the_operator_s_unit_could_bring_the_password(host: AgentShell, own: str) -> None:
+    host.write("own", f"{own}\n")
+    assert not (await report(host)).password.certain
+
+
+async def test_nothing_is_certain_if_only_systemd_can_read_the_environment(host: AgentShell) -> None:
+    host.write("default", f"{VARIABLE}={host.folder}/secret\n", 0o000)
+    assert not (await report(host)).password.certain
+
+
+@pytest.mark.parametrize(
+    ("started_s", "names"),
+    [
+        (3600, []),
+        (-60, ["opensearch.yml", "default"]),
+        (-3600, ["opensearch.keystore", "opensearch.yml", "default"]),
+    ],
+    ids=["started since", "the start has written the keystore", "edited since"],
+)
+async def test_it_names_the_files_that_no_start_has_tried(host: AgentShell, started_s: int, names: list[str]) -> None:
+    started = time.strftime("%a %F %T UTC", time.gmtime(time.time() + started_s))
+    host.write("own", f"ExecMainStartTimestamp={started}\n")
+    host.write("config/jvm.options.dpkg-dist", "")
+    assert [Path(file).name for file in (await report(host)).untried] == names
+
+
+@pytest.fixture
+def certified(host: AgentShell) -> AgentShell:
+    make = (
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=h1 "
+        "-keyout key -out transport.crt "
+        "&& openssl pkcs12 -export -in transport.crt -inkey key -passout pass:secret -out http.p12 && chmod 644 *"
+    )
+    subprocess.run(["sh", "-c", make], cwd=host.folder / "config", check=True, capture_output=True)
+    host.write("config/opensearch.yml", "http.keystore: http.p12\ntransport.certificate: transport.crt\n")
+    host.program("openssl", 'exec setsid -w /usr/bin/openssl "$@"')  # as over SSH, it has no terminal
+    return host
+
+
+async def test_a_pkcs12_file_hides_no_later_certificate(certified: AgentShell) -> None:
+    ends = {Path(file).name: end_s is not None for file, end_s in (await report(certified)).certificates}
+    assert ends == {"http.p12": False, "transport.crt": True}

@@ -1,0 +1,83 @@
+"""Which clusters a process works on, and in which order."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, closing
+from dataclasses import replace
+from pathlib import Path
+from uuid import uuid4
+
+from sqlalchemy import update
+
+from shardlift.execution.executor import Event
+from shardlift.model import Task, TaskStatus
+from shardlift.service.service import Service
+from shardlift.store.tables import task
+from shardlift.work.runner import Runner
+from tests.support.clusters.worlds import Lab
+from tests.unit.store.test_queue import many
+
+
+@asynccontextmanager
+async def running(service: Service, observer: Callable[[Event], None] = lambda _event: None) -> AsyncIterator[None]:
+    """Let a runner work during the block."""
+    parts = {"backend": service.backend, "settings": service.settings, "clock": service.clock, "observer": observer}
+    work = asyncio.create_task(Runner(service.store, service.leases, **parts, rest_s=0.05).run())
+    try:
+        yield
+    finally:
+        work.cancel()
+        await asyncio.gather(work, return_exceptions=True)
+
+
+async def ended(service: Service, task: Task) -> None:
+    while (now := await service.task(task.id)).status is TaskStatus.RUNNING:
+        await service.wait_task(task.id, now.revision, 60)
+
+
+async def test_half_upgraded_nodes_do_not_wait_for_a_free_place(fast_home: Path) -> None:
+    """Their worker has died in the middle of a node, and the other one may work on one cluster at a time."""
+    async with many(fast_home, 3, clusters_max=1) as (service, worlds):
+        first, *halfway = [await world.upgrade() for world in worlds]
+        async with service.store.database.write() as connection:
+            ids = [one.id for one in halfway]
+            await connection.execute(update(task).where(task.c.id.in_(ids)).values(at_rest=False))
+        begun = asyncio.Event()
+
+        def observer(event: Event) -> None:
+            if event.node in first.total:
+                begun.set()
+
+        async with running(service, observer):
+            await begun.wait()
+            now = [await service.task(one.id) for one in halfway]
+            await service.abort(first.id)
+            for one in (first, *halfway):
+                await ended(service, one)
+        ends = [one.ended_at for one in now if one.ended_at is not None]
+        assert ends, "a new upgrade waits for the end of one of them"
+        assert max(one.steps[0].begin for one in now) < min(ends), "both at once"  # type: ignore[type-var]
+
+
+async def test_a_process_leases_all_half_upgraded_nodes_before_it_works_on_any(lab: Lab) -> None:
+    """It leases 20 at once. The others must not wait for the work on these."""
+    first, store = await lab.submit(), lab.service.store
+    for number in range(20):
+        new_id = str(uuid4())
+        nodes = (replace(one, id=str(uuid4()), cluster_id=new_id, http_port=number) for one in lab.cluster.nodes)
+        await store.add_cluster(replace(lab.cluster, id=new_id, name=f"films-{number}", nodes=tuple(nodes)))
+        await store.add_task(replace(first, id=str(uuid4()), cluster_id=new_id))
+    async with store.database.write() as connection:
+        await connection.execute(update(task).values(at_rest=False))
+    leased: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+
+    def count(_event: Event) -> None:
+        if not leased.done():
+            with closing(sqlite3.connect(lab.service.settings.database_path)) as database:
+                leased.set_result(database.execute("SELECT count(*) FROM cluster WHERE lease_until > 0").fetchone()[0])
+
+    async with lab.driven(count):
+        assert await leased == 21

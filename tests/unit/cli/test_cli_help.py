@@ -1,0 +1,71 @@
+"""The help fits 80 columns, has examples that the commands accept, and shows no type of Python."""
+
+from __future__ import annotations
+
+import re
+import shlex
+
+import pytest
+
+from shardlift.cli.help.pages import examples, words
+from shardlift.cli.main import COMMANDS
+from tests.support.terminal import too_wide
+from tests.unit.project.test_tools import load_tool
+
+
+@pytest.fixture(scope="module")
+def leaves():
+    with pytest.MonkeyPatch.context() as patch:
+        return load_tool("reference", patch).leaves()
+
+
+@pytest.fixture
+def help_of(shardlift, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    return lambda name: shardlift(*name.split(), "--help")[1]
+
+
+def test_the_first_page_has_first_steps_and_each_command_in_a_group(shardlift, help_of):
+    assert sorted(" ".join(words()["command_groups"].values()).split()) == sorted(COMMANDS)
+    lines = help_of("").splitlines()
+    assert lines[:8] == [
+        "Upgrade Elasticsearch and OpenSearch clusters node by node.",
+        "",
+        "  shardlift check https://node-1:9200 --user admin  can it be upgraded?",
+        "  shardlift cluster adopt prod URL --ssh ops@       let Shardlift know it",
+        "  shardlift upgrade prod --to 3.8 --watch           upgrade it",
+        "",
+        "Every day",
+        lines[7],
+    ]
+    assert lines[7].split()[0] == "status"
+    code, out, _ = shardlift()
+    assert (code, out.rstrip()) == (2, "\n".join(lines).rstrip())
+
+
+def test_each_page_fits_and_shows_no_type(help_of, leaves):
+    for name in ("", *COMMANDS, *leaves):
+        page = help_of(name)
+        assert too_wide(page, 80) == [], name
+        assert not re.search(r"<(bool|str|int|list)|\bNone\b", page), name
+
+
+def test_each_command_accepts_its_two_examples(leaves):
+    assert words()["examples"].keys() == leaves.keys()
+    for name, command in leaves.items():
+        assert len(set(examples(name))) == 2, name
+        for example in examples(name):
+            command.make_context(name, shlex.split(example)[1 + len(name.split()) :])
+
+
+def test_each_named_option_exists(leaves):
+    options = {f"{at}{one.opts[0]}" for name, its in leaves.items() for one in its.params for at in ("", f"{name} ")}
+    assert {*words()["values"], *" ".join(words()["option_groups"].values()).split()} <= options
+
+
+def test_many_options_stand_in_groups_with_named_values(help_of):
+    page = help_of("upgrade")
+    titles = re.findall(r"^([A-Z][a-z ]+)\n  ", page, re.MULTILINE)
+    assert titles == ["Examples", "Arguments", "Options", "Safety", "Timing", "Who works on the hosts", "Output"]
+    assert re.search(r"^  --batch-size N +Largest.*Default: 1\.", page, re.MULTILINE | re.DOTALL)
+    assert "--to ZONES" in help_of("migrate")

@@ -1,0 +1,146 @@
+"""The manual says what the code does."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from shardlift.cli.commands.docs import anchor, find, headings, pages
+from shardlift.cli.main import COMMANDS
+from shardlift.model import Gates, Strategy, SubStep, WaitAction, commands_for
+from shardlift.model.finding import NAMES_KNOWN
+from shardlift.planning.advice import blocked_copies
+from shardlift.planning.estimates import new_indices
+from shardlift.planning.gates import gates_unknown
+from shardlift.service.tasks.moves import ZONE_KNOWN
+from shardlift.work.checking.check import CLUSTER_FREE
+from tests.unit.project.test_tools import load_tool
+
+ROOT = Path(__file__).parents[3]
+DOCUMENTS = sorted((*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")))
+
+
+def sections(text: str) -> set[str]:
+    return {anchor(title) for _, _, title in headings(text)}
+
+
+def rows(document: str, first: str) -> list[list[str]]:
+    """Cells of the table rows whose first cell matches."""
+    lines = (ROOT / document).read_text("utf-8").splitlines()
+    # A bar behind a backslash is one in a cell.
+    cells = [[cell.strip() for cell in re.split(r"(?<!\\)\|", line)[1:-1]] for line in lines if line.startswith("|")]
+    return [row for row in cells if re.fullmatch(first, row[0])]
+
+
+@pytest.fixture(scope="module")
+def reference() -> Any:
+    with pytest.MonkeyPatch.context() as patch:
+        return load_tool("reference", patch)
+
+
+@pytest.fixture(scope="module")
+def commands(reference: Any) -> dict[str, set[str]]:
+    """Every command with its options."""
+    return {
+        words: {"--help"} | {name for one in command.params for name in (*one.opts, *one.secondary_opts)}
+        for words, command in reference.leaves().items()
+    }
+
+
+def code_of(text: str) -> Iterator[str]:
+    """Yield each line of the shell blocks, and each piece of code in the prose."""
+    for block in re.findall(r"^```sh\n(.*?)^```", text, re.DOTALL | re.MULTILINE):
+        yield from (line.partition("#")[0] for line in block.splitlines())
+    prose = re.sub(r"^```.*?^```", "", text, flags=re.DOTALL | re.MULTILINE)
+    yield from (" ".join(piece.split()) for piece in re.findall(r"`([^`]+)`", prose))
+
+
+def test_the_generated_lists_are_current(reference: Any):
+    texts = {path.name: path.read_text("utf-8") for path in DOCUMENTS if path.parent.name == "docs"}
+    assert set(re.findall(r"<!-- generated: (\S+) -->", "".join(texts.values()))) == reference.LISTS.keys()
+    assert [name for name, text in texts.items() if reference.current(text) != text] == [], "run `make docs`"
+
+
+def test_rules_outside_the_lists_are_documented():
+    outside = {blocked_copies.RULE, new_indices.RULE, CLUSTER_FREE, NAMES_KNOWN, ZONE_KNOWN}
+    assert outside <= sections((ROOT / "docs/rules.md").read_text("utf-8"))
+    gates = Gates(search_latency_ms=1, write_latency_ms=1, rejections=1, heap_percent=1, disk_percent=1)
+    documented = {row[1].strip("`") for row in rows("docs/control.md", "`[a-z_]+`")}
+    assert documented == {finding.rule for finding in gates_unknown(gates, "?")}
+
+
+@pytest.mark.parametrize("path", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
+def test_a_page_names_only_commands_options_and_targets_that_exist(path: Path, commands: dict[str, set[str]]):
+    targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text("utf-8"), re.MULTILINE))
+    groups = "|".join(COMMANDS)
+    for code in code_of(path.read_text("utf-8")):
+        assert set(re.findall(r"^make ([a-z-]+)\b(?!NAME)", code)) <= targets, code
+        found = re.search(rf"(?:(?:^|sudo |bin/|&& )shardlift (?:--url \S+ )?|^(?=(?:{groups}) ))([a-z][^&|]*)", code)
+        words = found[1].split() if found else []
+        if len(words) > 1 or not set(words) <= COMMANDS.keys():  # prose may name a whole group
+            name = next((" ".join(words[:count]) for count in (1, 2) if " ".join(words[:count]) in commands), None)
+            assert name is not None, code
+            assert {word for word in words if word.startswith("--")} <= commands[name], code
+
+
+def test_every_command_has_json_and_a_line_of_help(reference: Any, commands: dict[str, set[str]]):
+    assert [name for name, options in commands.items() if "--json" not in options] == []
+    assert [name for name, command in reference.leaves().items() if not command.get_short_help_str()] == []
+
+
+def test_every_strategy_and_sub_step_is_documented():
+    steps = [(int(row[0]), row[1]) for row in rows("docs/how-it-works.md", r"\d+")]
+    assert steps == [(step, step.title) for step in SubStep]
+    assert {row[0].strip("`") for row in rows("docs/strategies.md", "`.*`") if row[2:]} == {"--strategy", *Strategy}
+
+
+def test_links_lead_somewhere():
+    links = [(path, to) for path in DOCUMENTS for to in re.findall(r"\]\(([^)#]+)\)", path.read_text("utf-8"))]
+    assert len(links) > 100
+    assert [(str(path.relative_to(ROOT)), to) for path, to in links if not (path.parent / to).exists()] == []
+
+
+def test_links_lead_to_sections_that_exist():
+    links = [
+        (path, to, section)
+        for path in DOCUMENTS
+        for to, section in re.findall(r"\]\(([^)#:]*)#([^)]+)\)", path.read_text("utf-8"))
+    ]
+    assert len(links) > 20
+    wrong = [
+        (path.name, to, section)
+        for path, to, section in links
+        if section not in sections((path.parent / to if to else path).read_text("utf-8"))
+    ]
+    assert wrong == []
+
+
+def test_the_changelog_is_a_page():
+    assert (
+        find(pages(), "changelog") == find(pages(), "../CHANGELOG.md") == (ROOT / "CHANGELOG.md").read_text().rstrip()
+    )
+
+
+def test_the_source_names_pages_that_exist():
+    """Messages name them as `shardlift docs PAGE`, because most users have no checkout."""
+    known, found = pages(), set()
+    for path in (ROOT / "src").rglob("*.*"):
+        if path.suffix in {".py", ".html", ".sh", ".toml"}:
+            found |= {words.split("`")[0] for words in path.read_text("utf-8").split("`shardlift docs ")[1:]}
+    assert len(found) > 5
+    for page in found - {"PAGE"}:
+        find(known, page)
+    for path in (ROOT / "src").rglob("*.py"):
+        for name in re.findall(r"\bdocs/([a-z_/-]+\.md)", path.read_text("utf-8")):
+            assert (ROOT / "docs" / name).exists(), (path, name)
+
+
+def test_commands_for_a_wait_exist(commands: dict[str, set[str]]):
+    for command in commands_for(WaitAction, {"task_id": "T", "cluster": "C", "image": "I"}):
+        words = command.removeprefix("shardlift ").split()
+        name = next(" ".join(words[:count]) for count in (1, 2) if " ".join(words[:count]) in commands)
+        assert {word for word in words if word.startswith("--")} <= commands[name], command

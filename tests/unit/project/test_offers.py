@@ -1,0 +1,171 @@
+"""Today's program offers everything that earlier releases did: commands, answers, routes, settings and the fixture.
+
+`tools/describe_program.py COMMIT` writes down what a release offers.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from itertools import chain
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from shardlift.cli.connection.session import Home, Session
+from shardlift.cli.main import run
+from shardlift.config.settings import OLD_NAMES, Settings
+from tests.unit.project.test_tools import load_tool
+
+FILES = sorted((Path(__file__).parents[2] / "data" / "offers").glob("*.json"))
+Offer = Mapping[str, Any]
+
+# What differs on purpose, and why. docs/decisions/compatibility.md has the rule.
+DIFFERENT = {
+    "setting boot_timeout_s is 900 by default, not 300": "a node with much data must not fail while it recovers",
+    "setting node_user is '' by default, not 'nobody'": "no cluster can read the data of another one",
+    "setting project_streams_max is 100 by default, not 32": "it also counts long polls now",
+}
+
+
+class Lasting(Session):
+    """Leaves its home open for the next command."""
+
+    def close(self) -> None: ...
+
+
+@pytest.fixture(scope="module")
+def tool() -> Any:
+    with pytest.MonkeyPatch.context() as patch:
+        return load_tool("describe_program", patch)
+
+
+@pytest.fixture(scope="module")
+def today(tool: Any) -> Offer:
+    """Describe today's program. One process answers all commands, because each start takes long."""
+    here: list[Home] = []
+
+    def command(words: Sequence[str]) -> int:
+        here[:] = here or [Home(Session().folder, alone=True)]
+        return run(words, Lasting(here[0]))
+
+    try:
+        answers = tool.answers(command)
+    finally:
+        for one in here:
+            one.close()
+    settings = {name: tool._plain(field.default) for name, field in Settings.model_fields.items()}
+    return {"commands": tool.commands(), "settings": settings, "answers": answers, **tool.served()}
+
+
+def gone(what: str, old: Mapping[str, object], new: Mapping[str, object]) -> Iterator[str]:
+    return (f"{what} {name} is gone" for name in old if name not in new)
+
+
+def changed_commands(old: Offer, new: Offer) -> Iterator[str]:
+    yield from gone("command", old, new)
+    for name in old.keys() & new.keys():
+        before, after = _by_option(old[name]), _by_option(new[name])
+        yield from gone(f"{name}:", before, after)
+        for option, about in after.items():
+            was = before.get(option, {})
+            if about.get("required") and not was.get("required"):
+                yield f"{name}: {option} is required"
+            # Options with a unit are texts, but mean the same number.
+            if option in before and _number(was.get("default")) != _number(about.get("default")):
+                yield f"{name}: {option} is {about.get('default')} by default, not {was.get('default')}"
+            if option in before and any(was.get(one, False) != about.get(one, False) for one in ("flag", "many")):
+                yield f"{name}: {option} takes other values"
+            yield from (
+                f"{name}: {option} refuses {one}" for one in was.get("choices", ()) if one not in about["choices"]
+            )
+
+
+def _number(default: object) -> object:
+    with suppress(TypeError, ValueError):
+        return float(default)  # type: ignore[arg-type]
+    return default
+
+
+def _by_option(parameters: Offer) -> dict[str, Any]:
+    return {option: about for names, about in parameters.items() for option in names.split()}
+
+
+def changed_settings(old: Offer, new: Offer) -> Iterator[str]:
+    for name, default in old.items():
+        now = OLD_NAMES.get(f"SHARDLIFT_{name.upper()}", name)
+        if now not in new:
+            yield f"setting {name} is gone"
+        elif new[now] != default:
+            yield f"setting {name} is {new[now]!r} by default, not {default!r}"
+
+
+def changed_answers(old: Offer, new: Offer) -> Iterator[str]:
+    """A command that failed may work now."""
+    for line, was in old.items():
+        now = new[line]
+        if now["code"] not in (0, was["code"]):
+            yield f"`{line}` ends with {now['code']}, not {was['code']}"
+        elif now["code"] == was["code"]:
+            yield from (f"`{line}` has no {field}" for field in was["fields"] if field not in now["fields"])
+
+
+def changed_routes(old: Offer, new: Offer) -> Iterator[str]:
+    yield from gone("route", old, new)
+    for route in old.keys() & new.keys():
+        was, now = old[route], new[route]
+        known = {name.rstrip("!") for name in now["takes"]}
+        yield from (f"{route} ignores {name}" for name in was["takes"] if name.rstrip("!") not in known)
+        yield from (f"{route} requires {name}" for name in now["takes"] if name[-1] == "!" and name not in was["takes"])
+        yield from (f"{route} answers no {field}" for field in was["answers"] if field not in now["answers"])
+
+
+def changed_testing(old: Offer, new: Offer) -> Iterator[str]:
+    yield from gone("shardlift.testing:", old, new)
+    for name in old.keys() & new.keys():
+        yield from (f"shardlift.testing: {name} has no {one}" for one in old[name] if one not in new[name])
+
+
+PARTS: dict[str, Callable[[Offer, Offer], Iterator[str]]] = {
+    "commands": changed_commands,
+    "settings": changed_settings,
+    "answers": changed_answers,
+    "routes": changed_routes,
+    "testing": changed_testing,
+}
+
+
+def test_nothing_that_a_release_offered_is_gone(today: Offer) -> None:
+    releases = [json.loads(file.read_text()) for file in FILES]
+    assert len(releases) == 4
+    found = set(chain.from_iterable(PARTS[part](old[part], today[part]) for old in releases for part in PARTS))
+    assert sorted(found - DIFFERENT.keys()) == [], (
+        "either repair this, or name the reason in DIFFERENT and CHANGELOG.md"
+    )
+    assert sorted(DIFFERENT.keys() - found) == [], "no difference any more"
+
+
+def test_the_record_has_the_answers_of_a_begun_path_and_a_rebuilt_index() -> None:
+    """A command that the script only gets refused guards none of its fields."""
+    answers = json.loads(FILES[0].with_name("3e474f9c.json").read_text())["answers"]
+    for line, field in {
+        "upgrade maps --to opensearch:3.4.0 --yes": "hops[].task_id",
+        "route resume maps": "waits.evidence.task_id",
+        "reindex maps --for opensearch:3.4.0 --yes": "rebuilds[].new",
+        "upgrade news --to opensearch:3.4.0 --reindex --yes --watch": "reindex",
+    }.items():
+        assert (answers[line]["code"], field in answers[line]["fields"]) == (0, True), line
+
+
+def test_the_comparison_notices_each_kind_of_loss(today: Offer) -> None:
+    """Compare today's program with one that has lost the first entry of each part."""
+    for part, changed in PARTS.items():
+        if part != "answers":
+            first, *others = today[part]
+            assert any(first in line for line in changed(today[part], {name: today[part][name] for name in others}))
+        assert list(changed(today[part], today[part])) == []
+    line, was = next((line, was) for line, was in today["answers"].items() if was["code"] == 0)
+    for now in ({"code": 2, "fields": []}, {"code": 0, "fields": was["fields"][1:]}):
+        assert len(list(changed_answers({line: was}, {line: now}))) == 1

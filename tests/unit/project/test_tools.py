@@ -1,0 +1,30 @@
+"""The tools of `make check` report text and files that break the rules."""
+
+from __future__ import annotations
+
+import importlib.util
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[3]
+
+
+def load_tool(name: str, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.syspath_prepend(str(ROOT / "tools"))  # the tools import each other
+    spec = importlib.util.spec_from_file_location(name, ROOT / "tools" / f"{name}.py")
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+
+def test_check_tree_reports_registry_hosts_and_large_files(tmp_path, monkeypatch):
+    tool = load_tool("check_tree", monkeypatch)
+    host = "py" + "pi.org"
+    (tmp_path / "named.txt").write_text(f"see https://{host}/simple")
+    (tmp_path / "heavy.bin").write_bytes(b"0" * (tool.SIZE_MAX_BYTES + 1))
+    (tmp_path / "fine.txt").write_text("nothing of the kind")
+    found = tool.problems(tmp_path, tool.tracked(tmp_path))
+    assert len(found) == 2
+    assert any("named.txt" in line and host in line for line in found)
+    assert any("heavy.bin" in line for line in found)
