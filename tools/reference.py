@@ -1,6 +1,6 @@
-"""Write the lists of commands, settings, rules, API calls and errors from the code into the manual.
+"""Generate the manual's lists of commands, settings, rules, API endpoints and errors from the code.
 
-A page names its list in a comment, `<!-- generated: NAME -->`. The list reaches from there to `<!-- end -->`.
+Each list replaces the text between `<!-- generated: NAME -->` and `<!-- end -->` in a page.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from shardlift.server import native
 DOCS = Path(__file__).parents[1] / "docs"
 _GENERATED = re.compile(r"(<!-- generated: ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 _COLUMNS = 120
-_MOMENTS = {"before the task": PLAN_RULES, "before each node": NODE_RULES, "for the order of nodes": BATCH_RULES}
+_STAGES = {"before the task": PLAN_RULES, "before each node": NODE_RULES, "when ordering the nodes": BATCH_RULES}
 _CALLERS = {Level.PROJECT: "project key", Level.ADMINISTRATOR: "administrator", Level.OWNER: "owner"}
 
 
@@ -40,12 +40,12 @@ def table(head: tuple[str, ...], rows: Iterable[tuple[object, ...]]) -> Iterator
 
 
 def summary(text: str | None) -> str:
-    """Return the first paragraph of a docstring, in one line."""
+    """Return the first paragraph of a docstring as one line."""
     return " ".join(inspect.cleandoc(text or "").partition("\n\n")[0].split())
 
 
 def leaves() -> dict[str, Any]:
-    """Return every command that does something, by its words, such as `task show`."""
+    """Return every leaf command by its full name, such as `task show`."""
 
     def below(words: str, command: Any) -> Iterator[tuple[str, Any]]:
         if not hasattr(command, "commands"):
@@ -58,27 +58,28 @@ def leaves() -> dict[str, Any]:
 
 def commands() -> Iterator[str]:
     rows = ((f"`{usage(words, one)}`", summary(one.help)) for words, one in leaves().items())
-    return table(("command", "purpose"), rows)
+    return table(("Command", "Description"), rows)
 
 
 def settings() -> Iterator[str]:
     def default(field: Any) -> str:
         if field.default_factory is not None:
-            return "[see below](#the-home)"
+            return "[see below](#state-directory)"
         return f"`{str(field.default).removesuffix('.0')}`" if field.default != "" else "empty"
 
     rows = (
         (f"`SHARDLIFT_{name.upper()}`", default(one), one.description) for name, one in Settings.model_fields.items()
     )
-    return table(("variable", "default", "meaning"), rows)
+    return table(("Variable", "Default", "Description"), rows)
 
 
 def rules() -> Iterator[str]:
     for rule in sorted({*PLAN_RULES, *NODE_RULES, *BATCH_RULES}, key=lambda one: one.__name__):
-        when = ", ".join(moment for moment, listed in _MOMENTS.items() if rule in listed)
+        *earlier, last = (stage for stage, listed in _STAGES.items() if rule in listed)
+        when = f"{', '.join(earlier)} and {last}" if earlier else last
         text = f"{' '.join((rule.__doc__ or '').split())} *Checked {when}.*"
-        # In the source, the manual is a command. Here, it is a link.
-        text = re.sub(r"`shardlift docs (\w+)#([\w-]+)`", r"[\1.md](\1.md#\2)", text)
+        # Docstrings refer to the manual with a command. Convert those references to links.
+        text = re.sub(r"`shardlift docs ([\w-]+)#([\w-]+)`", r"[\1.md](\1.md#\2)", text)
         yield f"### {rule.__name__}"
         yield from textwrap.wrap(text, _COLUMNS, break_long_words=False, break_on_hyphens=False)
         yield ""
@@ -97,20 +98,20 @@ def calls() -> Iterator[str]:
         for method in route.methods or ()
         if route.include_in_schema
     )
-    return table(("call", "purpose", "needs"), rows)
+    return table(("Endpoint", "Description", "Permission"), rows)
 
 
 def error_kinds() -> Iterator[str]:
     kinds = {
         kind.code: kind
-        for kind in reversed(vars(errors).values())  # of two classes with one code, the base class explains it
+        for kind in reversed(vars(errors).values())  # if two classes share a code, use the base class
         if isinstance(kind, type) and issubclass(kind, errors.ShardliftError)
     }
     rows = (
         (f"`{code}`", kind.exit_code, http_errors.native_error(kind("")).row.status, summary(kind.__doc__))
         for code, kind in sorted(kinds.items(), key=lambda item: (item[1].exit_code, item[0]))
     )
-    return table(("`error`", "exit code", "HTTP status", "meaning"), rows)
+    return table(("`error`", "Exit code", "HTTP status", "Description"), rows)
 
 
 def css_errors() -> Iterator[str]:
@@ -119,7 +120,7 @@ def css_errors() -> Iterator[str]:
         if isinstance(row, http_errors.Row):
             statuses.setdefault((row.code, row.text), set()).add(row.status)
     rows = ((f"`{code}`", ", ".join(map(str, sorted(found))), text) for (code, text), found in sorted(statuses.items()))
-    return table(("`error_code`", "HTTP status", "`error_msg` begins with"), rows)
+    return table(("`error_code`", "HTTP status", "`error_msg` prefix"), rows)
 
 
 LISTS: dict[str, Callable[[], Iterator[str]]] = {
@@ -128,7 +129,7 @@ LISTS: dict[str, Callable[[], Iterator[str]]] = {
 
 
 def current(text: str) -> str:
-    """Return a page with the lists as the code has them."""
+    """Return the page with its lists regenerated."""
     return _GENERATED.sub(
         lambda found: "\n".join((found[1], *LISTS[found[2]](), found[3])).replace("\n\n\n", "\n"), text
     )
@@ -139,7 +140,7 @@ def main() -> None:
         old = page.read_text("utf-8")
         if (new := current(old)) != old:
             page.write_text(new, "utf-8")
-            print(f"docs/{page.name}: written anew")
+            print(f"docs/{page.name}: updated")
 
 
 if __name__ == "__main__":

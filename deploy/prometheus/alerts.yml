@@ -1,5 +1,5 @@
-# Alert rules for Prometheus. docs/monitoring.md says what to do about each.
-# Several servers report the same tasks. `max by` lets each alert fire once.
+# Prometheus alert rules. See docs/monitoring.md for how to respond to each alert.
+# Multiple servers report the same tasks, so the rules use `max by` to fire only once.
 groups:
   - name: shardlift
     rules:
@@ -8,8 +8,8 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The task of {{ $labels.cluster }} has failed"
-          description: "Read the cause on the page or with `shardlift task list {{ $labels.cluster }}`, remove it, and retry."
+          summary: "A task failed on {{ $labels.cluster }}"
+          description: "Find the cause with `shardlift task list {{ $labels.cluster }}`, fix it, and retry the task."
       - alert: ShardliftUpgradeReturned
         expr: |
           max by (project, cluster) (shardlift_task_info{state="returned"}) == 1
@@ -17,15 +17,15 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The upgrade of {{ $labels.cluster }} has failed, and all nodes run their old version again"
-          description: "No write is lost. Read the cause on the page or with `shardlift status {{ $labels.cluster }}`."
+          summary: "The upgrade of {{ $labels.cluster }} failed and was rolled back"
+          description: "No writes were lost. Find the cause with `shardlift status {{ $labels.cluster }}`."
       - alert: ShardliftFilesKeptTooLong
         expr: time() - max by (project, cluster) (shardlift_kept_since_timestamp_seconds) > 7 * 86400
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }} has kept files for a rollback for a week"
-          description: "They need more and more disk space. `shardlift task finalize {{ $labels.cluster }}` frees them."
+          summary: "The rollback data of {{ $labels.cluster }} is more than a week old"
+          description: "It grows over time. To delete it, run `shardlift task finalize {{ $labels.cluster }}`."
       - alert: ShardliftTaskStalled
         expr: |
           time() - max by (project, cluster) (shardlift_task_last_progress_timestamp_seconds) > 1800
@@ -33,22 +33,22 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Nothing has moved on {{ $labels.cluster }} for half an hour"
-          description: "The page says what the current node waits for."
+          summary: "The task on {{ $labels.cluster }} has made no progress for 30 minutes"
+          description: "Check in the web UI what the current node is waiting for."
       - alert: ShardliftWaitsForPerson
         expr: max by (project, cluster) (shardlift_task_info{state=~"waits_for_approval|waits_for_person|paused"}) == 1
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "The upgrade of {{ $labels.cluster }} waits for a person"
-          description: "Approve or resume it on the page, or abort it."
+          summary: "The task on {{ $labels.cluster }} is waiting for an operator"
+          description: "Approve, resume or abort the task in the web UI, or complete the manual work on the host."
       - alert: ShardliftSettingLeftBehind
         expr: max by (project, cluster, setting) (shardlift_setting_held) == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.setting }} of {{ $labels.cluster }} is not restored"
-          description: "Shardlift restores it as soon as the cluster answers. Check that `shardlift serve` runs."
+          summary: "{{ $labels.setting }} has not been restored on {{ $labels.cluster }}"
+          description: "Shardlift restores it when the cluster is reachable. Check that `shardlift serve` is running."
       - alert: ShardliftMixedVersionsTooLong
         expr: |
           max by (project, cluster) (shardlift_task_nodes{state="done"}) > 0
@@ -57,8 +57,8 @@ groups:
         for: 24h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }} has run two versions for a day"
-          description: "Finish its upgrade. Mixed versions are meant for hours."
+          summary: "{{ $labels.cluster }} has been running mixed versions for 24 hours"
+          description: "Finish the upgrade. A cluster should run mixed versions for hours, not days."
       - alert: ShardliftWindowEndsBeforeTask
         expr: |
           max by (project, cluster) (shardlift_task_remaining_seconds)
@@ -66,12 +66,12 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The upgrade of {{ $labels.cluster }} will not end in this maintenance window"
-          description: "It then waits for the next one, with two versions. Extend the window, or let it wait."
+          summary: "The task on {{ $labels.cluster }} is not expected to finish in this maintenance window"
+          description: "Extend the window, or let the task wait for the next one, possibly with mixed versions."
       - alert: ShardliftDown
         expr: up{job="shardlift"} == 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Shardlift does not answer at {{ $labels.instance }}"
-          description: "Unless another server or worker runs, upgrades pause. They continue when `shardlift serve` runs again."
+          summary: "Shardlift is unreachable at {{ $labels.instance }}"
+          description: "Unless another server or worker is running, tasks pause until `shardlift serve` is restarted."

@@ -1,9 +1,10 @@
 # Stops, installs or starts one node for Shardlift:
 #   shardlift upgrade prod --to elasticsearch:9.2 --host-command "ansible-playbook -i /srv/hosts.yml /srv/upgrade.yml"
 #
-# The inventory has each node under its node name. The usual commands fit Debian packages without further plugins. For
-# others, set `commands` in the inventory. Shardlift may run an action twice, so each must be safe to repeat.
-- name: Work on one node for Shardlift
+# List each node in the inventory under its node name. The default commands are for Debian packages without additional
+# plugins. For other installations, set `commands` in the inventory. Shardlift may run an action twice, so every action
+# must be idempotent.
+- name: Run a Shardlift action on one node
   hosts: "{{ lookup('env', 'SHARDLIFT_NODE') }}"
   gather_facts: false
   become: "{{ as_root | default(true) }}"
@@ -12,13 +13,13 @@
     version: "{{ lookup('env', 'SHARDLIFT_VERSION') }}"
     get: "apt-get install --yes --allow-change-held-packages"
     usual:
-      # What can fail comes before the stop: a source without the release, or no network.
+      # Download before stopping the node, in case the package repository is unreachable or lacks the release.
       stop: |
         apt-get update || true
         {{ get }} --download-only {{ engine }}={{ version }}
         systemctl stop {{ engine }}
-      # The package must not start the node, and a package on hold stays on hold. OpenSearch does not start with the
-      # jvm.options of an older major version. So the lines about `different` come from the package's own file.
+      # Prevent the package from starting the node, and preserve any package hold. OpenSearch does not start with the
+      # jvm.options of an older major version, so take the lines that match `different` from the packaged file.
       install: |
         held=$(apt-mark showhold {{ engine }})
         trap 'systemctl unmask --runtime {{ engine }}' EXIT
@@ -33,7 +34,7 @@
         test -z "$held" || apt-mark hold {{ engine }}
       start: "systemctl start {{ engine }}"
   tasks:
-    - name: "Run the action that Shardlift asks for"
+    - name: "Run the requested action"
       ansible.builtin.command:
         argv: [bash, -ec, "{{ (commands | default(usual))[lookup('env', 'SHARDLIFT_ACTION')] }}"]
       environment:
